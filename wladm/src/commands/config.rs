@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Subcommand;
+use client::{ListOptions, Object};
+use k8s_openapi::api::core::v1::Node;
 
 use super::model::{observe, quorum};
 use super::setup;
@@ -12,6 +14,7 @@ use crate::cluster;
 use crate::cluster::record::Cluster;
 use crate::commands::fleet::{self, FleetArgs};
 use crate::config::{BuiltIn, Component, Config};
+use crate::node::preflight::Proposal;
 use crate::node::{self, Host, crash_loop, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
@@ -90,9 +93,14 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
         }
         crate::agent::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
     }
-    preflight::report(
-        &[preflight::binaries(host, super::support::redact), preflight::virtual_ip(host)?].concat(),
-    )?;
+    preflight::report(&preflight::binaries(host, super::support::redact))?;
+    // A rollout has checked the values on all hosts, and its way back must stay open.
+    if new.is_some() && !crate::operation::is_nested() {
+        let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
+        let witnesses = host.cluster.witnesses.iter().map(|witness| witness.name.clone());
+        let hosts = nodes.iter().map(|node| node.name().to_owned()).chain(witnesses).collect();
+        Proposal { hosts, ..Proposal::of(host, Some(&before.cluster.config)) }.examine()?.report(progress)?;
+    }
     if host.machine.control_plane && restarts_store(host) {
         quorum::ensure_can_restart(&observe::control_planes(host).await, &host.machine.name)?;
     }

@@ -101,6 +101,11 @@ pub(crate) async fn join(holder: &Holder, timeout: Timeout) -> Result<Lock> {
     Lock::renewing(file, candidate, OnLoss::Finish)
 }
 
+/// Whether this command runs as a step of another.
+pub(crate) fn is_nested() -> bool {
+    matches!(Holder::inherited(), Ok(Some(_)))
+}
+
 /// Fails unless `holder` still has this host's lock.
 pub(crate) fn ensure_holds_host(holder: &Holder) -> Result<()> {
     ensure!(holder_of_host()?.as_ref() == Some(holder), LOST);

@@ -17,6 +17,7 @@ use super::transfer;
 use crate::config::{Config, PodNetwork};
 use crate::health::verify;
 use crate::node::Host;
+use crate::node::preflight::Proposal;
 use crate::operation::{self, Holder};
 use crate::progress::{Progress, Timeout};
 
@@ -32,6 +33,11 @@ pub(crate) enum Action {
     Ping,
     /// Fails if the host could not run this pod network.
     TryPodNetwork(PodNetwork),
+    /// Fails if a new value of `config` does not suit the host. `hosts` has the names of all.
+    TryConfig {
+        config: Box<Config>,
+        hosts: Vec<String>,
+    },
     /// Stages the release for the host's architecture.
     Fetch {
         releases: Vec<Manifest>,
@@ -68,7 +74,7 @@ impl Action {
     pub(crate) fn verb(&self) -> &'static str {
         match self {
             Self::Ping => "Contacting",
-            Self::CheckRollBack { .. } | Self::TryPodNetwork(_) => "Checking",
+            Self::CheckRollBack { .. } | Self::TryPodNetwork(_) | Self::TryConfig { .. } => "Checking",
             Self::Fetch { .. } => "Sending the binaries to",
             Self::Upgrade { .. } => "Upgrading",
             Self::RollBack { .. } => "Rolling back",
@@ -85,6 +91,11 @@ impl Action {
                 let mut host = host;
                 host.cluster.config.pod_network = *backend;
                 crate::node::preflight::pod_network(&host).report(&Progress::new(timeout)).map(|()| false)
+            }
+            Self::TryConfig { config, hosts } => {
+                let present = Proposal::of(&host, Some(&host.cluster.config));
+                let proposal = Proposal { config: (**config).clone(), hosts: hosts.clone(), ..present };
+                proposal.examine()?.report(&Progress::new(timeout)).map(|()| false)
             }
             Self::Fetch { releases, server } => {
                 let server = host.reachable(*server).await;

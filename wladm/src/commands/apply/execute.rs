@@ -4,9 +4,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::hosts::Hosts;
+use super::precondition::Precondition;
 use super::remote::{Invitation, Request};
 use super::step::Step;
-use crate::commands::model::file::{ClusterFile, HostSpec, Role};
+use crate::commands::model::file::{ClusterFile, HostSpec, Role, State};
 use crate::commands::model::first_run::{self, FirstRun};
 use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::Observed;
@@ -114,6 +115,8 @@ impl<H: Hosts> Executor<'_, H> {
         step @ Step { host, change, leader, .. }: &Step<'_>,
         steps: &[Step<'_>],
     ) -> Result<bool> {
+        self.ensure_still_due(step).await?;
+
         let name = host.name.clone();
         match change {
             Change::StartOver => {
@@ -135,7 +138,14 @@ impl<H: Hosts> Executor<'_, H> {
                 self.join(step).await?;
             }
             Change::Promote | Change::Demote => self.change_role(step).await?,
-            Change::MoveData => self.hosts.call::<()>(host, Request::ChangeStorage(host.settings())).await?,
+            Change::MoveData => {
+                // An interrupted move has stopped the pods already, and perhaps the API.
+                let resumes = self.observed.member(&name).is_some_and(|member| member.is_changing_storage);
+                if !resumes && !self.options.force {
+                    self.hosts.call::<()>(leader, Request::AwaitBudgets(name)).await?;
+                }
+                self.hosts.call::<()>(host, Request::ChangeStorage(host.settings())).await?;
+            }
             Change::Start => self.hosts.call::<()>(host, Request::Start).await?,
             Change::Join | Change::Resume | Change::Readmit => self.join(step).await?,
             Change::Upgrade => {
@@ -170,6 +180,28 @@ impl<H: Hosts> Executor<'_, H> {
         Ok(true)
     }
 
+    /// Earlier steps may have taken hours, and the workstation may have been suspended.
+    async fn ensure_still_due(&self, Step { host, change, leader, .. }: &Step<'_>) -> Result<()> {
+        let ensure =
+            async |host, precondition| self.hosts.call::<()>(host, Request::Ensure(precondition)).await;
+
+        match change {
+            Change::StartOver => {
+                let founder =
+                    first_run::founder(self.file, self.observed).expect("only a first run starts over");
+                ensure(founder, Precondition::Unused).await
+            }
+            Change::Forget if host.state == State::Lost => {
+                ensure(leader, Precondition::Lost(host.name.clone())).await
+            }
+            Change::Reset => {
+                ensure(leader, Precondition::Locked).await?;
+                ensure(host, Precondition::NoVote).await
+            }
+            _ => ensure(leader, Precondition::Locked).await,
+        }
+    }
+
     /// The workers that are not in the file, unreachable, or about to be drained.
     fn other_workers(&self, steps: &[Step<'_>]) -> Vec<String> {
         let Some(view) = &self.observed.cluster else { return Vec::new() };
@@ -190,25 +222,32 @@ impl<H: Hosts> Executor<'_, H> {
     /// The record lists a control plane only while its host has that role, so that every interruption is recognized.
     async fn change_role(&self, step @ Step { host, leader, .. }: &Step<'_>) -> Result<()> {
         let control_plane = host.has_store();
-        let address = self
-            .observed
-            .member(&host.name)
-            .and_then(|one| one.addresses.first())
-            .context("it has no address")?;
-        let machine = Machine { name: host.name.clone(), address: *address, control_plane };
-        let mut parts = [(leader, Request::AssignRole(machine)), (host, Request::TakeRole { control_plane })];
-        if control_plane {
-            parts.reverse();
+        let member = self.observed.member(&host.name).context("it is not installed")?;
+        let address = *member.addresses.first().context("it has no address")?;
+        let assign = async |control_plane| {
+            let machine = Machine { name: host.name.clone(), address, control_plane };
+            self.hosts.call::<()>(leader, Request::AssignRole(machine)).await
+        };
+
+        // A fenced member that the cluster still counts cannot return empty: it would have forgotten its votes.
+        if !control_plane || member.fence.is_some() && self.observed.has_store(&host.name) {
+            assign(false).await?;
         }
-        for (host, request) in parts {
-            self.hosts.call::<()>(host, request).await?;
+        self.hosts.call::<()>(host, Request::TakeRole { control_plane }).await?;
+        // The join of a witness records it.
+        if host.is_control_plane() {
+            assign(true).await?;
         }
         self.join(&Step { has_store: control_plane, change: Change::Resume, ..*step }).await
     }
 
     async fn join(&self, step @ Step { host, leader, has_store, .. }: &Step<'_>) -> Result<()> {
         let invite = Request::Invite { name: host.name.clone(), control_plane: *has_store };
-        let invitation: Invitation = self.hosts.call(leader, invite).await?;
+        let mut invitation: Invitation = self.hosts.call(leader, invite).await?;
+        if step.change != Change::Rejoin && spec::has_former_ca(&host.name, self.observed) {
+            invitation.restored_ca = self.observed.cluster.as_ref().map(|view| view.record.ca.clone());
+        }
+
         let id = invitation.token.split('.').next().unwrap_or_default().to_owned();
         let joined = self.install(step, Some(invitation)).await;
         let revoked = self.hosts.wladm(leader, &["token", "delete", &id]).await;

@@ -18,6 +18,15 @@ pub(super) trait Hosts {
     /// Asks the control plane `host` for the cluster.
     async fn view(&self, host: &HostSpec, is_unfinished: bool) -> Result<ClusterView>;
 
+    /// Fails unless the user agrees to the plan.
+    async fn confirm(&self) -> Result<()>;
+
+    /// Waits for other commands, and excludes them from `host` and from its cluster. Does nothing a second time.
+    async fn lock(&self, host: &HostSpec) -> Result<()>;
+
+    /// Frees all hosts.
+    async fn unlock(&self);
+
     /// Resets `host`, which may then be installed again.
     async fn reset(&self, host: &HostSpec) -> Result<()>;
 

@@ -1,27 +1,33 @@
 //! `wladm apply`: takes hosts to the state of a cluster file over SSH, like `k0sctl apply`. See docs/install/cluster-file.md.
 //!
 //! The workstation keeps no state. `reconcile` compares the `hosts` with the file in the terms of `commands::model`,
-//! makes a `plan` and has `execute` send its steps through `ssh` to the `remote` helper.
+//! makes a `plan` and shows its `review`. It then locks the hosts with a `session` each and looks again. If the plan
+//! still stands, `execute` sends its steps through `ssh` to the `remote` helper, which checks each `precondition`.
 
 pub mod remote;
 
 mod execute;
 mod hosts;
+mod phase;
 mod plan;
+mod precondition;
 mod reconcile;
 mod released;
+mod review;
 mod role;
+mod session;
 mod shell;
 mod ssh;
 mod step;
 mod storage;
+mod values;
 
 use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
 
-use self::reconcile::Mode;
+use self::reconcile::{Flags, Mode};
 use self::shell::Ssh;
 use self::ssh::SshHosts;
 use crate::commands::model::file::ClusterFile;
@@ -46,6 +52,9 @@ pub struct ApplyArgs {
     /// Move the volumes of absent hosts to other nodes first. Otherwise their data stays on the removed hosts.
     #[arg(long)]
     move_volumes: bool,
+    /// Create a cluster even though a host is lost or unreachable, or has volumes or backups of an earlier one.
+    #[arg(long)]
+    new_cluster: bool,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -80,7 +89,9 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
         ApplyArgs { yes: true, .. } => Mode::Yes,
         _ => Mode::Ask,
     };
-    reconcile::run(&file, &hosts, mode, args.options, args.move_volumes).await
+    let flags =
+        Flags { mode, options: args.options, move_volumes: args.move_volumes, new_cluster: args.new_cluster };
+    reconcile::run(&file, &hosts, flags).await
 }
 
 #[cfg(test)]

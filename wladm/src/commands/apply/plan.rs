@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 
+use super::phase::{Phase, is_half_changed};
 use super::step::Step;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::observed::{ControlPlaneView, Observed, ReleaseState};
-use crate::commands::model::{Change, Difference, Repair, bullets, first_run, health, quorum, spec};
+use crate::commands::model::{Change, Difference, Repair, bullets, health, quorum, spec};
 
 #[derive(Debug, Default)]
 pub(super) struct Plan<'a> {
@@ -157,14 +158,6 @@ fn ensure_skipped_can_follow(file: &ClusterFile, observed: &Observed) -> Result<
     Ok(())
 }
 
-/// Whether a join or a change of role was interrupted. This is stored state: a probe can fail by chance, and must not
-/// have a control plane removed before its replacement has joined.
-fn is_half_changed(host: &HostSpec, observed: &Observed) -> bool {
-    observed.member(&host.name).is_some_and(|one| {
-        one.is_unfinished && one.joined || one.control_plane != observed.has_store(&host.name)
-    })
-}
-
 fn ordered<'a>(file: &'a ClusterFile, observed: &Observed, differences: &[Difference]) -> Vec<Step<'a>> {
     let Some(leader) = spec::leader(file, observed) else { return Vec::new() };
     let changes = Vec::from_iter(differences.iter().filter_map(|one| match &one.repair {
@@ -197,34 +190,7 @@ fn ordered<'a>(file: &'a ClusterFile, observed: &Observed, differences: &[Differ
             change,
         }));
     }
-    // Control planes come first and leave last. Each host is reset right after its removal.
-    let founder = first_run::founder(file, observed);
-    steps.sort_by_key(|Step { host, change, has_store, .. }| {
-        let is_early = is_half_changed(host, observed);
-        match change {
-            // The founder's marker lets a killed run resume.
-            Change::StartOver => (Change::StartOver, founder.is_some_and(|one| one.name == host.name)),
-            Change::MoveData if observed.member(&host.name).is_some_and(|one| one.is_changing_storage) => {
-                (Change::Start, !has_store)
-            }
-            // Like a lost one, it would block joins and upgrades.
-            Change::Remove | Change::Reset if is_early && *has_store => (Change::Forget, true),
-            Change::Demote if is_early => (Change::Forget, true),
-            Change::Promote if is_early => (Change::Resume, true),
-            // A new control plane or store member may be another's replacement.
-            Change::Remove | Change::Reset | Change::Rejoin
-                if host.state == State::Present
-                    && (host.is_control_plane() || !observed.has_store(&host.name)) =>
-            {
-                (Change::Label, true)
-            }
-            Change::Remove | Change::Reset | Change::Rejoin => {
-                (Change::Remove, observed.has_store(&host.name))
-            }
-            // Control planes of an earlier release may not know the token for one node.
-            Change::Readmit => (Change::Upgrade, true),
-            _ => (change.clone(), !has_store),
-        }
-    });
+
+    steps.sort_by_cached_key(|step| Phase::of(step, file, observed));
     steps
 }

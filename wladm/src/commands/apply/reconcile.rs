@@ -10,12 +10,13 @@ use super::execute::{Executor, in_parallel};
 use super::hosts::Hosts;
 use super::plan::Plan;
 use super::remote::Request;
+use super::review::{self, Review};
 use super::step::Step;
-use crate::commands::model::file::{ClusterFile, State};
+use crate::cluster::record::Cluster;
+use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::first_run::{self, FirstRun};
 use crate::commands::model::observed::Observed;
 use crate::commands::model::{Change, Difference, Repair, bullets, compare, kubeconfig, spec};
-use crate::commands::prompt;
 use crate::commands::upgrade::Options;
 use crate::suggestion::suggest;
 
@@ -31,13 +32,22 @@ pub(super) enum Mode {
     Yes,
 }
 
-pub(super) async fn run(
-    file: &ClusterFile,
-    hosts: &impl Hosts,
-    mode: Mode,
-    options: Options,
-    move_volumes: bool,
-) -> Result<()> {
+#[derive(Clone, Copy)]
+pub(super) struct Flags {
+    pub mode: Mode,
+    pub options: Options,
+    pub move_volumes: bool,
+    pub new_cluster: bool,
+}
+
+pub(super) async fn run(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Result<()> {
+    let outcome = converge(file, hosts, flags).await;
+    hosts.unlock().await;
+    outcome
+}
+
+async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Result<()> {
+    let Flags { mode, options, move_volumes, mut new_cluster } = flags;
     let mut last_change = Instant::now();
     let mut observed = observe(file, hosts).await?;
     for name in
@@ -45,7 +55,10 @@ pub(super) async fn run(
     {
         println!("{name} is not in the file, and stays in the cluster: `state: absent` removes a host.");
     }
+
     let mut done = BTreeSet::new();
+    let mut agreed: Option<Review> = None;
+    let mut is_locked = false;
     let key = |step: &Step<'_>| (step.host.name.clone(), step.change.clone());
     let plan = loop {
         let differences = compare(Some(file), &observed);
@@ -57,26 +70,38 @@ pub(super) async fn run(
         let plan = Plan::new(file, &observed, &differences, options.force)?;
         // A step that has not helped is not repeated, so the loop ends.
         let has_new_steps = plan.steps.iter().any(|step| !done.contains(&key(step)));
-        if has_new_steps {
-            println!("Plan for the cluster {}:", file.config.name);
-            for (step, number) in plan.steps.iter().zip(1..) {
-                println!("{number:>3}. {step}");
-                if move_volumes && step.change == Change::Remove {
-                    println!("     Moves its volumes to other nodes first.");
-                }
-                step.interruptions(file, &observed)
-                    .iter()
-                    .for_each(|what| println!("     Interrupts {what}."));
+        let review = Review::new(file, &observed, &plan, move_volumes);
+        let earlier = agreed.take();
+        let is_new_plan = has_new_steps && earlier.as_ref() != Some(&review);
+
+        if is_new_plan {
+            if earlier.is_some() {
+                println!("The cluster has changed since that plan was made, so none of it was carried out.");
             }
+            if observed.cluster.is_none() && !new_cluster {
+                review::ensure_first_run(file, &observed, hosts).await?;
+            }
+            review.print();
             plan.held.iter().for_each(|why| suggest!("The rest must wait. {why}"));
+            review::check_values(file, &observed, &plan, hosts).await?;
         }
+
         if mode == Mode::DryRun {
             break plan;
-        } else if has_new_steps {
+        } else if is_new_plan && (mode == Mode::Ask || !is_locked) {
             if mode == Mode::Ask {
-                prompt::confirm("", "add --yes to carry out this plan")?;
+                // A question that nobody answers must hold up no other command.
+                hosts.unlock().await;
+                hosts.confirm().await?;
             }
+            lock(file, &observed, hosts).await?;
+            is_locked = true;
+            agreed = Some(review);
+        } else if has_new_steps {
+            // The command that this one waited for may have added a store member.
+            lock(file, &observed, hosts).await?;
             Executor { file, observed: &observed, hosts, options, move_volumes }.run(&plan.steps).await?;
+            new_cluster |= plan.steps.iter().any(|step| step.change == Change::StartOver);
             done.extend(plan.steps.iter().map(key));
             last_change = Instant::now();
         } else if differences.iter().any(|one| one.repair == Repair::Wait)
@@ -123,8 +148,27 @@ pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts) -> Result<Ob
         let view = hosts.view(leader, member.is_unfinished).await?;
         observed.kubeconfig = hosts.kubeconfig(&view.record).await;
         observed.cluster = Some(view);
+    } else {
+        observed.kubeconfig = hosts.kubeconfig(&Cluster::default()).await;
     }
     Ok(observed)
+}
+
+/// Locks the present and future store members, which excludes other runs even where no API works. A worker is locked
+/// only for its own steps, since each session is a process on the workstation.
+async fn lock(file: &ClusterFile, observed: &Observed, hosts: &impl Hosts) -> Result<()> {
+    let needs_lock = |host: &&HostSpec| {
+        host.state == State::Present && host.has_store() && !observed.is_unreachable(&host.name)
+            || observed.member(&host.name).is_some_and(|member| member.control_plane)
+    };
+    let mut members = Vec::from_iter(file.hosts.iter().filter(needs_lock));
+
+    // Two files may list the hosts in different orders, and their runs would then wait for each other.
+    members.sort_by_key(|host| &host.name);
+    for host in members {
+        hosts.lock(host).await.with_context(|| host.name.clone())?;
+    }
+    Ok(())
 }
 
 /// Needs no confirmation, since it changes no host.

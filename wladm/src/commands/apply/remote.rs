@@ -2,7 +2,7 @@
 //! password is on a command line, and prints the response as a line of JSON.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
-use super::{released, role, storage};
+use super::precondition::{self, Installation, Precondition};
+use super::{released, role, session, storage};
 use crate::cluster::discovery;
 use crate::cluster::token::{Token, TokenKind};
 use crate::commands::model::first_run::FirstRun;
@@ -21,9 +22,11 @@ use crate::config::{Config, HttpProxy};
 use crate::files;
 use crate::format::Format;
 use crate::machine::{API_PORT, Machine};
+use crate::node::preflight::Proposal;
 use crate::node::settings::HostSettings;
 use crate::node::supervisor::Supervisor;
 use crate::node::{self, Host, services};
+use crate::operation::{self, Holder};
 use crate::orders::action::{self, Action};
 use crate::orders::staging::{Manifest, Staging};
 use crate::progress::{Progress, Timeout};
@@ -45,6 +48,12 @@ pub(super) struct Envelope {
     /// False from the first 0.3.0, which expects the [`released`] responses and never ends a first run.
     #[serde(default)]
     pub has_model: bool,
+    /// The run, once it has the lock.
+    pub holder: Option<Holder>,
+    /// Whether the run has sent this host a [`Request::Lock`].
+    #[serde(default)]
+    pub has_session: bool,
+    pub installation: Option<Installation>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +64,15 @@ pub(super) enum Request {
     InspectCluster {
         is_unfinished: bool,
     },
+    /// Responds with `Findings`.
+    Examine(Box<Proposal>),
+    /// Responds with those of the directories that hold something.
+    FindData(Vec<PathBuf>),
+    /// Begins a [`session`].
+    Lock(Holder),
+    Ensure(Precondition),
+    /// Waits until the disruption budgets let this node's pods stop.
+    AwaitBudgets(String),
     /// Starts the services that are stopped.
     Start,
     /// Responds with the names of the binaries to send.
@@ -106,6 +124,21 @@ pub(super) struct Invitation {
     /// For a worker that does not reach `server`.
     public_server: Option<SocketAddr>,
     pub token: String,
+    /// The cluster's CAs, for a host that knows only those which a restore has taken back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_ca: Option<String>,
+}
+
+impl Request {
+    /// Whether it is a check that the helper of 0.3.0 does not know.
+    pub(super) fn is_guard(&self) -> bool {
+        matches!(self, Self::Examine(_) | Self::FindData(_) | Self::Ensure(_) | Self::AwaitBudgets(_))
+    }
+
+    /// Whether it is part of making a plan, and so depends on none.
+    pub(super) fn is_inspection(&self) -> bool {
+        matches!(self, Self::Inspect(_) | Self::InspectCluster { .. } | Self::Examine(_) | Self::FindData(_))
+    }
 }
 
 /// Runs `wladm apply-step`.
@@ -114,10 +147,27 @@ pub async fn run() -> Result<()> {
     let (mut input, mut json) = (BufReader::new(tokio::io::stdin()), Vec::new());
     (&mut input).take(MAX_REQUEST_BYTES).read_until(0, &mut json).await?;
     let json = json.strip_suffix(&[0]).context("the request is incomplete")?;
-    let Envelope { timeout, request, has_model } = FORMAT.decode(json, "the request of `wladm apply`")?;
-    let _lock = action::lock(Timeout { timeout }).await?;
+    let Envelope { timeout, request, has_model, holder, has_session, installation } =
+        FORMAT.decode(json, "the request of `wladm apply`")?;
+    let timeout = Timeout { timeout };
+    if let Request::Lock(holder) = &request {
+        return session::serve(holder, input, timeout).await;
+    }
+
+    let mut _share = None;
+    if let Some(holder) = holder.filter(|_| !request.is_inspection()) {
+        if has_session {
+            operation::ensure_holds_host(&holder)?;
+        }
+        _share = Some(operation::join(&holder, timeout).await?);
+    }
+    let _step = action::lock(timeout).await?;
+    if let Some(installation) = installation.filter(|_| !request.is_inspection()) {
+        installation.ensure_is(Host::find(Path::new("/"))?.as_ref())?;
+    }
+
     // A login script may have printed something without a newline.
-    println!("\n{}", respond(request, has_model, input, Timeout { timeout }).await?);
+    println!("\n{}", respond(request, has_model, input, timeout).await?);
     Ok(())
 }
 
@@ -141,6 +191,11 @@ async fn respond(
             let view = observe::cluster(&Host::open_control_plane()?).await;
             return if has_model { Ok(json!(view)) } else { released::encode_view(view, is_unfinished) };
         }
+        Request::Examine(proposal) => return Ok(json!(proposal.examine()?)),
+        Request::FindData(directories) => return Ok(json!(precondition::occupied(directories))),
+        Request::Lock(_) => unreachable!("a session is served without the lock of a step"),
+        Request::Ensure(precondition) => precondition.ensure().await?,
+        Request::AwaitBudgets(name) => storage::await_budgets(&name, timeout).await?,
         Request::ChangeStorage(settings) => storage::change(&settings, &mut Progress::new(timeout)).await?,
         Request::TakeRole { control_plane } => role::take(control_plane, &Progress::new(timeout)).await?,
         Request::AssignRole(machine) => role::assign(&machine, &mut Progress::new(timeout)).await?,
@@ -171,6 +226,7 @@ async fn respond(
                 );
             }
             if let Some(config) = config.as_mut().filter(|_| has_model) {
+                Installation::Nothing.ensure_is(Host::find(Path::new("/"))?.as_ref())?;
                 FirstRun::Open.save()?;
                 let own = crate::network::addresses()?;
                 if let Some((name, address)) = implied_address
@@ -244,11 +300,14 @@ fn invitation_to(host: &Host, control_plane: bool, token: String) -> Invitation 
         server: (host.machine.address, API_PORT).into(),
         public_server: public.map(|address| (address, API_PORT).into()),
         token,
+        restored_ca: None,
     }
 }
 
 /// Prefers the private address, if the cluster's own API server responds there.
-async fn reachable_server(Invitation { server, public_server, token }: &Invitation) -> Result<SocketAddr> {
+async fn reachable_server(
+    Invitation { server, public_server, token, .. }: &Invitation,
+) -> Result<SocketAddr> {
     let Some(public) = public_server else { return Ok(*server) };
     let contact =
         tokio::time::timeout(PRIVATE_TIMEOUT, discovery::contact(&server.to_string(), &token.parse()?)).await;
@@ -271,9 +330,9 @@ async fn install(
     {
         Progress::new(timeout).note(&format!("Warning: {error:#}"));
     }
-    match invitation {
+    match &invitation {
         Some(invitation) => {
-            command.arg(reachable_server(&invitation).await?.to_string()).env("WLADM_TOKEN", invitation.token)
+            command.arg(reachable_server(invitation).await?.to_string()).env("WLADM_TOKEN", &invitation.token)
         }
         None => command.arg("--no-tokens"),
     };
@@ -289,6 +348,12 @@ async fn install(
     command.env_remove("SUDO_UID");
 
     files::write_public(Path::new(INSTALLING), "")?;
+    if let Some(ca) = invitation.and_then(|invitation| invitation.restored_ca) {
+        // `join` would take this host for one of another cluster.
+        let mut host = Host::open()?;
+        host.cluster.ca = ca;
+        host.save_cluster()?;
+    }
     action::run(command.args(flags)).await.map(drop)
 }
 

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use client::{Client, Key};
 use k8s_openapi::api::core::v1::{Node, Taint};
 
+use super::precondition;
 use crate::cluster::record::Cluster;
 use crate::cluster::{CONTROL_PLANE_LABEL, claims};
 use crate::commands::model::observe::{self, INSTALLING};
@@ -17,13 +18,19 @@ use crate::config::Component;
 use crate::files;
 use crate::machine::{API_PORT, ETC, Machine, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::journal::JournalFile;
+use crate::node::supervisor::fence::Fence;
 use crate::node::{self, Host, ingress, leaves, preflight, services, store_user};
 use crate::progress::Progress;
+use crate::store::history;
 
-/// The host's part. The cluster must have no store member on it.
+/// The host's part. Fails if the store still counts on its member.
 pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()> {
     let _lock = node::lock()?;
     let mut before = Host::open()?;
+    precondition::ensure_no_vote(&before).await?;
+    let is_fenced = Fence::find(&before)?.is_some();
+
     // Otherwise the next run would resume `wladm init`.
     before.joined = true;
     let mut host = Host { store: None, ..before.clone() };
@@ -48,12 +55,15 @@ pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()>
     files::write_public(Path::new(INSTALLING), "")?;
     if before.machine.control_plane {
         host.supervisor.retain(|name| [services::CONTAINERD, Component::Proxy.name()].contains(&name))?;
-        if control_plane {
-            // After a restore, it may have writes that the cluster lacks.
-            DataDirectory::of(&host).set_aside(&aside_name())?;
-        } else {
-            reset::remove(Path::new(STORE_DATA))?;
+
+        // After a restore, its data may have writes that the cluster lacks. So may what was set aside earlier.
+        let data = DataDirectory::of(&before);
+        let aside = aside_name();
+        data.set_aside(&aside)?;
+        if !control_plane && !is_fenced {
+            reset::remove(&data.path.join(aside))?;
         }
+
         for directory in [PKI, store_user::DIRECTORY, ingress::CONTROLLER.directory] {
             reset::remove(Path::new(directory))?;
         }
@@ -64,7 +74,10 @@ pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()>
             crate::sudo::HomeKubeconfig::remove_all();
         }
     }
-    host.save()
+
+    host.save()?;
+    // Last, so that an interrupted run repeats this step.
+    history::forget(&host)
 }
 
 /// The cluster's part, on another control plane: records the role of `machine`.
@@ -86,9 +99,10 @@ pub(super) async fn assign(machine: &Machine, progress: &mut Progress) -> Result
         };
         return Cluster::update(&client, add).await.map(drop);
     }
-    if let Some(index) = host.cluster.control_planes.iter().position(|one| one.name == *name) {
+    let member = host.cluster.store_members().find(|member| member.name == *name).cloned();
+    if let Some(member) = member {
         quorum::ensure_can_leave(&observe::control_planes(&host).await, name)?;
-        let member = host.cluster.control_planes.remove(index);
+        host.cluster.control_planes.retain(|other| *other != member);
         crate::commands::node::remove_control_plane(&host, &member, progress).await?;
     }
     progress.until("Updating the Node", async || mark(&client, name, is_tainted).await).await?;

@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::process::Command;
+use tokio::io::{
+    AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader,
+};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::error::Elapsed;
 
+use super::session::{self, Session};
 use crate::commands::model::file::HostSpec;
 use crate::commands::prompt;
 use crate::node::supervisor::SERVICE_PATH;
@@ -56,7 +59,7 @@ pub(super) struct Shell<'a> {
     ssh: &'a Ssh<'a>,
     pub host: &'a HostSpec,
     password: Option<String>,
-    /// One session at a time: beyond sshd's MaxSessions, ssh would open more connections.
+    /// One session at a time beside that of the lock: beyond sshd's MaxSessions, ssh would open more connections.
     session: Mutex<()>,
 }
 
@@ -136,8 +139,25 @@ impl Shell<'_> {
         }
     }
 
-    async fn exchange(&self, line: &str, input: Input<'_>) -> Result<String> {
-        let _session = self.session.lock().await;
+    /// Runs `script` with `text` as the start of its input, and returns once it has taken the lock.
+    pub(super) async fn hold(&self, script: &str, text: &str) -> Result<Session> {
+        let password = self.password.as_deref();
+        let (child, mut stdin, stdout, stderr) = self.spawn(&as_root(script, password.is_some()))?;
+        let mut stdout = BufReader::new(stdout.take(MAX_OUTPUT_BYTES));
+        let prefix = format!("  {}: ", self.host.name);
+        let error = tokio::spawn(async move { action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix).await });
+
+        authenticate(password, &mut stdin, &mut stdout).await?;
+        stdin.write_all(text.as_bytes()).await?;
+        if skip_to(session::LOCKED, &mut stdout).await.is_ok() {
+            return Ok(Session::keep(child, stdin));
+        }
+
+        drop((stdin, stdout));
+        bail!(error.await?.unwrap_or_else(|| Unreachable(self.host.destination()).to_string()))
+    }
+
+    fn spawn(&self, line: &str) -> Result<(tokio::process::Child, ChildStdin, ChildStdout, ChildStderr)> {
         let destination = self.host.destination();
         let mut command = Command::new("ssh");
         if let Some(config) = self.ssh.config {
@@ -150,6 +170,12 @@ impl Shell<'_> {
         let mut child = child.context("cannot run ssh: install OpenSSH's client")?;
         let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
         let ((stdin, stdout), stderr) = pipes.expect("all streams are piped");
+        Ok((child, stdin, stdout, stderr))
+    }
+
+    async fn exchange(&self, line: &str, input: Input<'_>) -> Result<String> {
+        let _session = self.session.lock().await;
+        let (mut child, stdin, stdout, stderr) = self.spawn(line)?;
 
         let prefix = format!("  {}: ", self.host.name);
         let (output, error) = tokio::join!(
@@ -160,7 +186,7 @@ impl Shell<'_> {
             (status, _) if status.success() => {}
             (_, Some(error)) => bail!(error),
             (status, None) if status.code() == Some(SSH_FAILED) => {
-                bail!(Unreachable(destination))
+                bail!(Unreachable(self.host.destination()))
             }
             (_, None) if output.as_ref().is_err_and(anyhow::Error::is::<Elapsed>) => {
                 bail!("sudo has not started the command: it may no longer accept the password")
@@ -181,22 +207,7 @@ impl Input<'_> {
         stdout: impl AsyncRead + Unpin,
     ) -> Result<Vec<u8>> {
         let mut stdout = BufReader::new(stdout.take(MAX_OUTPUT_BYTES));
-        if let Some(password) = self.password {
-            stdin.write_all(format!("{password}\n").as_bytes()).await?;
-            let started = async {
-                // The login shell may print lines of its own.
-                let mut lines = (&mut stdout).split(b'\n');
-                while !lines
-                    .next_segment()
-                    .await?
-                    .context("the script did not start")?
-                    .ends_with(STARTED.as_bytes())
-                {}
-                anyhow::Ok(())
-            };
-            tokio::time::timeout(START_TIMEOUT, started).await??;
-            stdin.write_all(b"\n").await?;
-        }
+        authenticate(self.password, &mut stdin, &mut stdout).await?;
 
         let send = async move {
             stdin.write_all(self.text.as_bytes()).await?;
@@ -213,6 +224,25 @@ impl Input<'_> {
         let (sent, output) = tokio::join!(send, receive);
         Ok(sent.and(output)?)
     }
+}
+
+/// Gives sudo its password, if it needs one, and waits until it has started the script.
+async fn authenticate(
+    password: Option<&str>,
+    stdin: &mut (impl AsyncWrite + Unpin),
+    stdout: &mut (impl AsyncBufRead + Unpin),
+) -> Result<()> {
+    let Some(password) = password else { return Ok(()) };
+    stdin.write_all(format!("{password}\n").as_bytes()).await?;
+    tokio::time::timeout(START_TIMEOUT, skip_to(STARTED, stdout)).await??;
+    Ok(stdin.write_all(b"\n").await?)
+}
+
+/// Reads up to the line `marker`. The login shell may print lines of its own.
+async fn skip_to(marker: &str, stdout: &mut (impl AsyncBufRead + Unpin)) -> Result<()> {
+    let mut lines = stdout.split(b'\n');
+    while !lines.next_segment().await?.context("the script did not start")?.ends_with(marker.as_bytes()) {}
+    Ok(())
 }
 
 /// The command line for the login shell. The script is encoded because csh and fish quote differently from sh.

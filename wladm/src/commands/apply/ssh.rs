@@ -2,22 +2,31 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard};
 
 use anyhow::{Context, Result, bail};
+use futures_util::future::join_all;
 use serde_json::Value;
 
 use super::execute::in_parallel;
 use super::hosts::Hosts;
+use super::precondition::Installation;
 use super::released;
 use super::remote::{Envelope, FORMAT, Request};
+use super::session::Session;
 use super::shell::{Shell, Ssh, Unreachable};
 use crate::cluster::record::{self, Cluster};
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::{ClusterView, HostState};
+use crate::commands::prompt;
 use crate::node::release;
+use crate::operation::Holder;
 use crate::orders::staging::{self, Manifest, Source, WLADM};
 use crate::progress::Timeout;
+
+/// The first release whose helper takes the lock and checks values and preconditions.
+const FIRST_GUARDED: &str = "0.4.0";
 
 pub(super) struct SshHosts<'a> {
     connections: BTreeMap<String, Connection<'a>>,
@@ -25,6 +34,24 @@ pub(super) struct SshHosts<'a> {
     unreachable: BTreeMap<String, String>,
     kubeconfig: Option<&'a Path>,
     timeout: Timeout,
+    run: Mutex<RunState>,
+}
+
+/// What a run holds and has seen, by host name.
+#[derive(Default)]
+struct RunState {
+    /// `None` while the run only looks.
+    holder: Option<Holder>,
+    sessions: BTreeMap<String, Session>,
+    /// Lacks the hosts whose installation this run has changed since their inspection.
+    inspected: BTreeMap<String, Installation>,
+}
+
+/// The output of probe.sh.
+struct Probe {
+    architecture: String,
+    identity: String,
+    helpers: Vec<String>,
 }
 
 /// A host that has the helper.
@@ -33,6 +60,9 @@ struct Connection<'a> {
     /// The binaries for the host's architecture.
     source: &'a Source,
     helper: String,
+    /// Whether the helper is of [`FIRST_GUARDED`] or later.
+    has_guards: bool,
+    identity: String,
 }
 
 impl<'a> SshHosts<'a> {
@@ -52,22 +82,64 @@ impl<'a> SshHosts<'a> {
                 opened => Ok((host.name.clone(), opened)),
             }
         });
-        let mut hosts =
-            Self { connections: BTreeMap::new(), unreachable: BTreeMap::new(), kubeconfig, timeout };
+        let mut hosts = Self {
+            connections: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
+            kubeconfig,
+            timeout,
+            run: Mutex::default(),
+        };
         for (name, opened) in in_parallel(tasks).await? {
             match opened {
                 Ok(connection) => hosts.connections.extend(connection.map(|one| (name, one))),
                 Err(error) => hosts.unreachable.extend([(name, error.to_string())]),
             }
         }
+
+        let mut machines = BTreeMap::new();
+        for (name, connection) in &hosts.connections {
+            if let Some(other) = machines.insert(&connection.identity, name) {
+                bail!("{other} and {name} lead to the same machine: correct their `ssh` in the file");
+            }
+        }
+        if hosts.connections.values().any(|connection| !connection.has_guards) {
+            eprintln!(
+                "Warning: the binaries of --from neither lock the hosts nor check the file's values on them."
+            );
+        }
         Ok(hosts)
     }
 
+    fn run(&self) -> MutexGuard<'_, RunState> {
+        self.run.lock().expect("no holder panics")
+    }
+
+    fn encode(&self, host: &HostSpec, request: Request) -> Result<String> {
+        let run = self.run();
+        let envelope = Envelope {
+            timeout: self.timeout.timeout,
+            request,
+            has_model: true,
+            holder: run.holder.clone(),
+            has_session: run.sessions.contains_key(&host.name),
+            installation: run.inspected.get(&host.name).cloned(),
+        };
+        Ok(FORMAT.encode(&envelope)? + "\0")
+    }
+
     async fn send_with_files(&self, host: &HostSpec, request: Request, files: &[PathBuf]) -> Result<Value> {
-        let Connection { shell, helper, .. } = &self.connections[&host.name];
-        let request =
-            FORMAT.encode(&Envelope { timeout: self.timeout.timeout, request, has_model: true })? + "\0";
-        let response = match shell.run(&format!("exec {helper} apply-step"), &request, files).await {
+        let connection = &self.connections[&host.name];
+        if request.is_guard() && !connection.has_guards {
+            return Ok(Value::Null);
+        }
+
+        let reinstalls = matches!(request, Request::Install { .. } | Request::TakeRole { .. });
+        let request = self.encode(host, request)?;
+        if reinstalls {
+            self.run().inspected.remove(&host.name);
+        }
+
+        let response = match connection.shell.run(&connection.script(), &request, files).await {
             Err(error) if error.is::<Unreachable>() => {
                 bail!("the SSH connection was lost, and the step may still be running: run the command again")
             }
@@ -96,6 +168,8 @@ impl Hosts for SshHosts<'_> {
         } else {
             serde_json::from_value(response)?
         };
+
+        self.run().inspected.insert(host.name.clone(), Installation::of(member.as_ref()));
         Ok(member.map_or(HostState::Empty, |member| HostState::Member(Box::new(member))))
     }
 
@@ -107,9 +181,33 @@ impl Hosts for SshHosts<'_> {
         Ok(serde_json::from_value(response)?)
     }
 
+    async fn confirm(&self) -> Result<()> {
+        prompt::confirm("", "add --yes to carry out this plan")
+    }
+
+    async fn lock(&self, host: &HostSpec) -> Result<()> {
+        let connection = &self.connections[&host.name];
+        if !connection.has_guards || self.run().sessions.contains_key(&host.name) {
+            return Ok(());
+        }
+
+        let holder = self.run().holder.get_or_insert_with(Holder::of_this_command).clone();
+        let request = self.encode(host, Request::Lock(holder))?;
+        let session = connection.shell.hold(&connection.script(), &request).await?;
+        self.run().sessions.insert(host.name.clone(), session);
+        Ok(())
+    }
+
+    async fn unlock(&self) {
+        self.run().holder = None;
+        let sessions = std::mem::take(&mut self.run().sessions);
+        join_all(sessions.into_values().map(Session::close)).await;
+    }
+
     async fn reset(&self, host: &HostSpec) -> Result<()> {
         self.wladm(host, &["reset", "--yes", "--force", &format!("--timeout={}", self.timeout.timeout)])
             .await?;
+        self.run().inspected.insert(host.name.clone(), Installation::Nothing);
         if host.state == State::Present {
             let Connection { shell, source, .. } = &self.connections[&host.name];
             upload_helper(shell, source).await?;
@@ -160,14 +258,28 @@ impl<'a> Connection<'a> {
     /// Uploads the helper unless the host has it. Returns `None` for an empty host that is to stay so.
     async fn open(host: &'a HostSpec, ssh: &'a Ssh<'a>, sources: &'a [Source]) -> Result<Option<Self>> {
         let shell = ssh.log_in(host).await?;
-        let Some([architecture, mut helper]) = probe(&shell).await? else { return Ok(None) };
+        let Some(Probe { architecture, identity, helpers }) = probe(&shell).await? else { return Ok(None) };
         let source = sources.iter().find(|one| one.manifest.architecture == architecture);
         let source =
             source.with_context(|| staging::no_binaries(&architecture.escape_debug().to_string()))?;
-        if !helper.ends_with(&source.manifest.binaries[WLADM].sha256) {
-            helper = upload_helper(&shell, source).await?;
-        }
-        Ok(Some(Self { shell, source, helper }))
+
+        let helper =
+            match helpers.into_iter().find(|path| path.ends_with(&source.manifest.binaries[WLADM].sha256)) {
+                Some(helper) => helper,
+                None => upload_helper(&shell, source).await?,
+            };
+        // upload.sh deletes a helper that no run has begun to use for a day.
+        let version =
+            shell.run(&format!("touch -c {helper} || :; echo; exec {helper} --version"), "", &[]).await?;
+        let has_guards = release::version(&version) >= release::version(FIRST_GUARDED);
+        Ok(Some(Self { shell, source, helper, has_guards, identity }))
+    }
+
+    /// Runs the helper, which a reset deletes.
+    fn script(&self) -> String {
+        let helper = &self.helper;
+        let error = "wladm: another command has changed this host meanwhile: run this one again";
+        format!("[ -x {helper} ] || {{ echo '{error}' >&2; exit 1; }}; exec {helper} apply-step")
     }
 
     /// The host's copy of the record, of which a helper of the first 0.3.0 sends too little.
@@ -184,14 +296,18 @@ async fn upload_helper(shell: &Shell<'_>, source: &Source) -> Result<String> {
     shell.run(&script, "", &[source.directory.join(WLADM)]).await
 }
 
-/// Returns the host's architecture and the helper of an earlier run; `None` for an empty host that is to stay so.
-async fn probe(shell: &Shell<'_>) -> Result<Option<[String; 2]>> {
+/// Returns `None` for an empty host that is to stay so.
+async fn probe(shell: &Shell<'_>) -> Result<Option<Probe>> {
     let line = shell.run(&format!("set -- {}\n{}", directories(), include_str!("probe.sh")), "", &[]).await?;
-    let [architecture, state, helper] = line.split(' ').collect::<Vec<_>>()[..] else {
+    let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+    let [architecture, state, identity, helpers @ ..] = &words[..] else {
         bail!("unexpected output from the login shell: {line:?}");
     };
-    Ok((shell.host.state != State::Absent || state != "empty")
-        .then(|| [architecture, helper].map(str::to_owned)))
+    Ok((shell.host.state != State::Absent || state != "empty").then(|| Probe {
+        architecture: architecture.clone(),
+        identity: identity.clone(),
+        helpers: helpers.to_vec(),
+    }))
 }
 
 fn directories() -> String {

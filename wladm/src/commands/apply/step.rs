@@ -17,6 +17,26 @@ pub(super) struct Step<'a> {
 }
 
 impl Step<'_> {
+    /// What becomes of the host's volumes or store data.
+    pub(super) fn effect_on_data(&self, observed: &Observed, move_volumes: bool) -> Option<&'static str> {
+        let node = observed.cluster.as_ref().and_then(|view| view.nodes.get(&self.host.name));
+        let has_volumes = node.is_some_and(|node| node.has_volumes);
+        let is_fenced = observed.member(&self.host.name).is_some_and(|member| member.fence.is_some());
+
+        match self.change {
+            Change::Remove if move_volumes => Some("Moves its volumes to other nodes first."),
+            Change::Remove if has_volumes => Some("Leaves its VOLUMES behind; --move-volumes moves them."),
+            Change::Forget if has_volumes => Some("Leaves its VOLUMES behind."),
+            Change::Promote | Change::Demote if is_fenced => {
+                Some("Keeps its fenced store's data in a subdirectory.")
+            }
+            Change::Reset if is_fenced => {
+                Some("DELETES its fenced store's data, with writes that the cluster may lack.")
+            }
+            _ => None,
+        }
+    }
+
     /// What stops working during the step.
     pub(super) fn interruptions(&self, file: &ClusterFile, observed: &Observed) -> Vec<&'static str> {
         let Some(view) = &observed.cluster else { return Vec::new() };
@@ -36,7 +56,10 @@ impl Step<'_> {
                 (holds_quorum, "the API, until the data is in place"),
             ],
             Change::Promote | Change::Demote => vec![
-                (true, "this host's API connections for some seconds; its pods keep running"),
+                (
+                    self.host.role != Role::Witness,
+                    "this host's API connections for some seconds; its pods keep running",
+                ),
                 (file.config.has_wireguard(), "this host's WireGuard tunnels, until it has joined"),
                 (
                     self.change == Change::Demote
@@ -75,6 +98,7 @@ impl fmt::Display for Step<'_> {
             },
             Change::StartOver => "RESET, to create the unused cluster anew with the changed settings",
             Change::MoveData => "change its data directory or snapshotter",
+            Change::Promote if self.host.role == Role::Witness => "join again as a witness",
             Change::Promote => "turn into a control plane",
             Change::Demote => "turn into a worker, and delete its store member and keys",
             Change::Label => "set labels and taints",

@@ -6,6 +6,7 @@ use super::plan::Plan;
 use super::*;
 use crate::commands::model::compare;
 use crate::commands::model::first_run::FirstRun;
+use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::{
     ClusterView, ControlPlaneView, HostState, Member, NodeView, Observed, ReleaseState, ServiceView,
 };
@@ -30,6 +31,7 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
         let member = Member {
             name: if condition == "renamed" { "other" } else { name }.to_owned(),
             control_plane: name.starts_with('c'),
+            addresses: vec![[192, 0, 2, if condition == "namesake" { 2 } else { 1 }].into()],
             joined: name != "c1",
             cas: vec![(condition == "foreign").to_string()],
             is_unfinished: condition == "unfinished",
@@ -60,12 +62,23 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
         if ["removed", "unborn"].contains(&condition) {
             continue;
         }
+        if condition == "elsewhere" {
+            observed.kubeconfig = Some(UserKubeconfig::OtherCluster("https://203.0.113.1:6443".to_owned()));
+            view.observer = "c1".to_owned();
+        }
         view.is_unused |= condition == "unused";
         view.error = view.error.or((condition == "stranded").then(String::new));
         let report = (condition != "off-old")
             .then(|| HostReport { release: env!("CARGO_PKG_VERSION").to_owned(), configured: true });
-        view.nodes
-            .insert(name.to_owned(), NodeView { is_ready: error.is_none(), report, ..NodeView::default() });
+        view.nodes.insert(
+            name.to_owned(),
+            NodeView {
+                address: "192.0.2.1".to_owned(),
+                is_ready: error.is_none(),
+                report,
+                ..NodeView::default()
+            },
+        );
         if name.starts_with('c') {
             view.record.control_planes.push(Machine {
                 name: name.to_owned(),
@@ -123,6 +136,9 @@ fn hosts_that_contradict_the_file_get_no_plan() {
         ("", "w1", "no control plane that stays"),
         ("state: absent", "c1 w1:foreign", "different clusters"),
         ("state: absent", "c1 w1:renamed", "leads to the node other"),
+        ("state: absent", "c1 w1:namesake", "leads to another machine"),
+        ("role: control-plane", "c1 w1:namesake", "leads to another machine"),
+        ("", "c1 w1:elsewhere", "kubeconfig is for another cluster"),
         ("state: lost", "c1 w1", "Ready, not lost"),
         ("", "c1 w1:gone", "state: lost"),
         ("", "c1 w1:removed", "state: absent"),
@@ -252,7 +268,9 @@ fn roles_change_with_the_new_store_members_first() {
 fn only_a_whole_and_unused_cluster_starts_over() {
     let plan = |running| planned(&format!("{C1}, {{name: w1}}"), "podRanges: [10.1.0.0/16]", running);
     assert_eq!([plan("c1:unused w1"), plan("c1:unused w1:off")], ["StartOver w1, StartOver c1", "held"]);
-    for running in ["c1 w1", "c1:used w1", "c1:unused unlisted", "c1:unused w1:foreign"] {
+    for running in
+        ["c1 w1", "c1:used w1", "c1:unused unlisted", "c1:unused w1:foreign", "c1:unused w1:elsewhere"]
+    {
         assert!(plan(running).contains(r#"set it back to ["10.244.0.0/16"]"#), "{running}");
     }
 }

@@ -4,7 +4,8 @@
 sum=$1
 shift
 for directory; do
-    rm -f "$directory"/helper-* "$directory"/upload.*
+    # Another administrator's run may be using the recent ones.
+    find "$directory" -maxdepth 1 \( -name 'helper-*' -o -name 'upload.*' \) -mtime +0 -delete 2>/dev/null || :
 done
 for directory; do
     file=$directory/upload.$$

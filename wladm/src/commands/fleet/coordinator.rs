@@ -31,6 +31,8 @@ pub(super) struct Coordinator {
     pub host: Host,
     /// This host, the other store members, then the workers.
     pub targets: Vec<Target>,
+    /// The targets that are up and run this release, and so know all actions.
+    pub current: Vec<Target>,
     timeout: Timeout,
     progress: Progress,
 }
@@ -57,8 +59,19 @@ impl Coordinator {
         workers.retain(|name| skip.iter().all(|one| one != name));
         let target =
             |name: &&str| Target { name: (*name).to_owned(), control_plane: control_planes.contains(name) };
-        let targets = control_planes.iter().chain(&workers).map(target).collect();
-        Ok(Self { host, targets, timeout, progress: Progress::new(timeout) })
+        let targets = Vec::from_iter(control_planes.iter().chain(&workers).map(target));
+
+        let is_current = |target: &&Target| {
+            let report = view
+                .nodes
+                .get(&target.name)
+                .filter(|node| node.is_ready)
+                .and_then(|node| node.report.as_ref());
+            let report = report.or(view.witness_reports.get(&target.name));
+            target.name == own || report.is_some_and(|report| report.release == env!("CARGO_PKG_VERSION"))
+        };
+        let current = targets.iter().filter(is_current).cloned().collect();
+        Ok(Self { host, targets, current, timeout, progress: Progress::new(timeout) })
     }
 
     /// Has each host perform `prepare` and then `change`.
@@ -77,9 +90,9 @@ impl Coordinator {
         sequence::run(&targets, send).await
     }
 
-    /// Has each host perform `check`, until one fails.
-    pub(super) async fn check_all(&mut self, check: &Action) -> Summary {
-        for target in self.targets.clone() {
+    /// Has each of `targets` perform `check`, until one fails.
+    pub(super) async fn check(&mut self, targets: Vec<Target>, check: &Action) -> Summary {
+        for target in targets {
             if let Err(error) = self.send(&target, check).await {
                 return Summary {
                     failure: Some((target, format!("{error:#}\nNo host was changed."))),
@@ -134,7 +147,9 @@ impl Coordinator {
         let text = format!("{} {} ({position} of {})", action.verb(), target.name, self.targets.len());
         let action = match action {
             // An order would wait for this host's lock, which `wladm apply` holds while it runs this command.
-            Action::Ping | Action::TryPodNetwork(_) if target.name == self.host.machine.name => {
+            Action::Ping | Action::TryPodNetwork(_) | Action::TryConfig { .. }
+                if target.name == self.host.machine.name =>
+            {
                 return action.perform(self.timeout).await;
             }
             // This host tries a configuration and stores it; the others read it from the record.

@@ -106,9 +106,21 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     let stored = coordinator.host.cluster.config.clone();
     let to = new.unwrap_or_else(|| stored.clone());
     to.validate_change(&stored)?;
+
+    // `wladm apply` has made this check, and also knows the hosts that have yet to join.
+    if to != stored && !crate::operation::is_nested() {
+        let hosts =
+            coordinator.targets.iter().map(|target| &target.name).chain(&args.skip).cloned().collect();
+        let check = Action::TryConfig { config: to.clone().into(), hosts };
+        let summary = coordinator.check(coordinator.current.clone(), &check).await;
+        if summary.failure.is_some() {
+            return coordinator.close(&summary, "configured").await;
+        }
+    }
     if to.has_wireguard() && !stored.has_wireguard() {
         // A host that could not follow the others would be cut off.
-        let summary = coordinator.check_all(&Action::TryPodNetwork(to.pod_network)).await;
+        let summary =
+            coordinator.check(coordinator.targets.clone(), &Action::TryPodNetwork(to.pod_network)).await;
         if summary.failure.is_some() {
             return coordinator.close(&summary, "configured").await;
         }

@@ -78,7 +78,7 @@ pub(crate) fn of_host(host: &Host, now: Timestamp) -> Vec<HostCertificate> {
 }
 
 /// The pins of the CAs in a PEM bundle; none if it is damaged.
-pub(super) fn pins(bundle: &[u8]) -> Vec<String> {
+pub(crate) fn pins(bundle: &[u8]) -> Vec<String> {
     let cas = process::tls::certificates(bundle).unwrap_or_default();
     cas.iter().filter_map(|ca| crate::pki::pin(ca).ok()).collect()
 }

@@ -18,7 +18,7 @@ const KIND: &str = "Cluster";
 const MAX_HOSTS: usize = 1000;
 
 /// A validated cluster file.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClusterFile {
     #[serde(rename = "apiVersion")]
@@ -31,7 +31,7 @@ pub(crate) struct ClusterFile {
 }
 
 /// An entry of `hosts`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct HostSpec {
     pub name: String,

@@ -1,18 +1,23 @@
 //! Until `wladm apply` has succeeded once, any setting can change: a cluster that nobody has used is created anew.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use client::{Client, ListOptions, Target};
-use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
+use k8s_openapi::api::networking::v1::Ingress;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::file::{ClusterFile, HostSpec};
+use super::file::{ClusterFile, HostSpec, State};
+use super::kubeconfig::UserKubeconfig;
 use super::observed::{Member, Observed};
 use super::{Change, Difference, spec};
-use crate::config::Config;
+use crate::config::{Component, Config};
 use crate::files;
 use crate::format::Format;
 use crate::node::Host;
@@ -30,6 +35,9 @@ pub(crate) enum FirstRun {
     /// Hosts are being reset, so the API may no longer say whether the cluster is unused.
     Abandoned,
 }
+
+/// Whether a new cluster has the object of this namespace and name by itself.
+type IsOwn = fn(&str, &str) -> bool;
 
 #[derive(Serialize, Deserialize)]
 struct Marker {
@@ -56,22 +64,30 @@ impl FirstRun {
     }
 }
 
-/// Whether the cluster has no volume, and no workload or configuration outside its own namespaces.
-pub(super) async fn is_unused(client: &Client) -> Result<bool> {
-    for target in [
-        Target::of::<PersistentVolume>(),
-        Target::of::<Pod>(),
-        Target::of::<Deployment>(),
-        Target::of::<StatefulSet>(),
-        Target::of::<Secret>(),
-        Target::of::<ConfigMap>(),
-    ] {
+/// Whether the cluster has no volume, workload, namespace or configuration of a user's.
+pub(crate) async fn is_unused(client: &Client) -> Result<bool> {
+    let kinds: [(Target, IsOwn); _] = [
+        (Target::of::<PersistentVolume>(), |_, _| false),
+        (Target::of::<PersistentVolumeClaim>(), |_, _| false),
+        // Windlass itself runs no pods, so a workload is a user's even in kube-system.
+        (Target::of::<Pod>(), |_, _| false),
+        (Target::of::<Deployment>(), |_, _| false),
+        (Target::of::<StatefulSet>(), |_, _| false),
+        (Target::of::<DaemonSet>(), |_, _| false),
+        (Target::of::<Job>(), |_, _| false),
+        (Target::of::<CronJob>(), |_, _| false),
+        (Target::of::<Ingress>(), |_, _| false),
+        (Target::of::<Namespace>(), |_, name| is_system(name) || name == "default"),
+        (Target::of::<Service>(), |namespace, name| is_system(namespace) || name == "kubernetes"),
+        (Target::of::<Secret>(), |namespace, _| is_system(namespace)),
+        (Target::of::<ConfigMap>(), |namespace, name| is_system(namespace) || name == "kube-root-ca.crt"),
+    ];
+
+    for (target, is_own) in kinds {
         for item in client.list(&target, &ListOptions::default()).await?.items {
             let metadata = &serde_json::from_slice::<Value>(&item)?["metadata"];
-            let namespace = metadata["namespace"].as_str().unwrap_or_default();
-            let is_own =
-                matches!(namespace, "kube-system" | "kube-public") || namespace.starts_with("windlass-");
-            if !is_own && metadata["name"] != "kube-root-ca.crt" {
+            let text = |field: &str| metadata[field].as_str().unwrap_or_default();
+            if !is_own(text("namespace"), text("name")) {
                 return Ok(false);
             }
         }
@@ -79,16 +95,45 @@ pub(super) async fn is_unused(client: &Client) -> Result<bool> {
     Ok(true)
 }
 
+fn is_system(namespace: &str) -> bool {
+    matches!(namespace, "kube-system" | "kube-public" | "kube-node-lease")
+        || namespace.starts_with("windlass-")
+}
+
+/// The hosts that may be part of a cluster that the run cannot see.
+pub(crate) fn doubts(file: &ClusterFile, observed: &Observed) -> Vec<String> {
+    let doubt = |host: &HostSpec| match host.state {
+        State::Lost => Some(format!("the file lists {} as lost", host.name)),
+        _ => observed.is_unreachable(&host.name).then(|| format!("{} cannot be inspected", host.name)),
+    };
+    file.hosts.iter().filter_map(doubt).collect()
+}
+
+/// Where an earlier cluster's data outlasts a reset of `host`, or a new operating system on it.
+pub(crate) fn data_directories(config: &Config, host: &HostSpec) -> Vec<PathBuf> {
+    let volumes =
+        config.extra_flag(Component::Kubelet, "local-volume-dir").unwrap_or(defaults::path::VOLUMES);
+    let mut directories =
+        vec![crate::machine::STORE_DATA.into(), volumes.into(), config.backup.directory.clone()];
+    if let Some(directory) = host.settings().data_dir {
+        directories.extend(["store", "volumes", "backups"].map(|name| directory.join(name)));
+    }
+    directories
+}
+
 /// The host that created the cluster, while the first run lasts.
 pub(crate) fn founder<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&'a HostSpec> {
-    file.hosts
-        .iter()
-        .find(|host| observed.member(&host.name).is_some_and(|one| one.first_run != FirstRun::Over))
+    file.hosts.iter().find(|host| {
+        observed
+            .member(&host.name)
+            .is_some_and(|member| member.first_run != FirstRun::Over && member.fence.is_none())
+    })
 }
 
 /// A reset of each host, if the file cannot be applied otherwise and nothing is lost by it.
 pub(super) fn start_over(file: &ClusterFile, observed: &Observed) -> Option<Vec<Difference>> {
-    let founder = observed.member(&founder(file, observed)?.name)?;
+    let entry = founder(file, observed)?;
+    let founder = observed.member(&entry.name)?;
     let view = observed.cluster.as_ref()?;
     let members =
         Vec::from_iter(file.hosts.iter().filter_map(|host| Some((host, observed.member(&host.name)?))));
@@ -106,10 +151,16 @@ pub(super) fn start_over(file: &ClusterFile, observed: &Observed) -> Option<Vec<
     let is_whole = view
         .nodes
         .keys()
+        .chain(view.record.store_members().map(|machine| &machine.name))
         .all(|name| file.host(name).is_some() || members.iter().any(|(_, one)| one.name == *name));
-    let is_one_cluster = members.iter().all(|(_, one)| one.cas == founder.cas);
+    // A mistyped address may lead to somebody else's first run.
+    let is_foreign = founder.name != entry.name && stored.name != wanted.name
+        || matches!(observed.kubeconfig, Some(UserKubeconfig::OtherCluster(_)));
+    let is_one_cluster = !is_foreign && members.iter().all(|(_, one)| one.cas == founder.cas);
     let is_abandoned = founder.first_run == FirstRun::Abandoned;
-    let is_unused = if view.error.is_some() { is_abandoned || founder.is_unfinished } else { view.is_unused };
+    // Once a host has joined, the API has worked, and its silence says nothing.
+    let has_never_run = founder.is_unfinished && members.len() == 1;
+    let is_unused = if view.error.is_some() { is_abandoned || has_never_run } else { view.is_unused };
     let reset = |(host, _): &(&HostSpec, _)| {
         spec::step("FirstRunDiffers", "the first run began with other settings", Change::StartOver)
             .on(&host.name)

@@ -27,8 +27,10 @@ const REPLACE: &str = "move the file away, and run `wladm apply`";
 #[derive(Debug)]
 pub(crate) enum UserKubeconfig {
     Missing,
-    /// Unreadable, or for another cluster.
+    /// Unreadable, or with none of the cluster's CAs, as after a rotation.
     Foreign,
+    /// With none of the cluster's CAs, and with this server, which is none of its addresses.
+    OtherCluster(String),
     Present {
         server: String,
         /// Whether it has nothing but what `wladm apply` writes, so that replacing it loses nothing.
@@ -43,7 +45,8 @@ pub(crate) enum UserKubeconfig {
 impl UserKubeconfig {
     /// Reads the file, and tries it if it is for `cluster`.
     pub(crate) async fn observe(path: &Path, cluster: &Cluster) -> Self {
-        if path.exists() { Self::read(path, cluster).await.unwrap_or(Self::Foreign) } else { Self::Missing }
+        let has_content = path.metadata().is_ok_and(|found| !found.is_file() || found.len() > 0);
+        if has_content { Self::read(path, cluster).await.unwrap_or(Self::Foreign) } else { Self::Missing }
     }
 
     async fn read(path: &Path, cluster: &Cluster) -> Result<Self> {
@@ -51,7 +54,11 @@ impl UserKubeconfig {
         let trusted = pins(&config.ca);
         let cas = pins(cluster.ca.as_bytes());
         if !cas.iter().any(|ca| trusted.contains(ca)) {
-            return Ok(Self::Foreign);
+            return Ok(if is_address_of(&config.server, cluster) {
+                Self::Foreign
+            } else {
+                Self::OtherCluster(config.server)
+            });
         }
         let (certificate, key) = config.credentials.certificate.clone().unwrap_or_default();
         let identity = PemPair { public: String::from_utf8(certificate)?, private: String::from_utf8(key)? };
@@ -77,7 +84,7 @@ impl UserKubeconfig {
 }
 
 pub(super) fn difference(file: Option<&ClusterFile>, observed: &Observed) -> Option<Difference> {
-    let view = observed.cluster.as_ref()?;
+    let Some(view) = &observed.cluster else { return before_creation(file?, observed) };
     let mut record = view.record.clone();
     // The certificate has an implied address even where the record lacks it.
     if let Some(address) =
@@ -98,6 +105,15 @@ pub(super) fn difference(file: Option<&ClusterFile>, observed: &Observed) -> Opt
             let cause = "the kubeconfig is unreadable or has no CA of this cluster, and was not overwritten";
             Some(Difference::drift("KubeconfigForeign", cause, REPLACE))
         }
+        // The hosts may as well be what is wrong, such as those of production under the names of staging.
+        UserKubeconfig::OtherCluster(server) => Some(
+            Difference::fault(
+                "KubeconfigOfOtherCluster",
+                format!("the kubeconfig is for another cluster, at {server}, than these hosts, at {wanted}"),
+                format!("correct --kubeconfig or the hosts' `ssh`. If the kubeconfig is obsolete, {REPLACE}"),
+            )
+            .with(Repair::Reject),
+        ),
         _ if view.error.is_some() => None,
         UserKubeconfig::Present { server, is_generated: true, error: Some(_), .. }
             if *server != wanted && !is_users_choice(server, &view.record) =>
@@ -122,11 +138,37 @@ pub(super) fn difference(file: Option<&ClusterFile>, observed: &Observed) -> Opt
     }
 }
 
+/// A kubeconfig shows that a cluster exists, although the hosts look as if they were to get their first.
+fn before_creation(file: &ClusterFile, observed: &Observed) -> Option<Difference> {
+    let founder = &super::spec::leader(file, observed)?.name;
+    if matches!(observed.kubeconfig.as_ref()?, UserKubeconfig::Missing) {
+        return None;
+    }
+
+    let cause = "the file of --kubeconfig exists, so a cluster may exist already, but no inspected host is part of one";
+    let remedy = format!(
+        "if it runs, list one of its control planes as present. If all of them are gone, run `wladm restore ARCHIVE` on \
+         {founder}. For a new and empty cluster, give --kubeconfig another file"
+    );
+    Some(Difference::fault("ClusterMayExist", cause, remedy).with(Repair::Reject))
+}
+
+fn is_address_of(server: &str, cluster: &Cluster) -> bool {
+    let host = host_of(server);
+    let private = cluster.control_planes.iter().map(|machine| &machine.address);
+    cluster.shared_api_names().contains(&host)
+        || private.chain(cluster.config.public_addresses.values()).any(|address| address.to_string() == host)
+}
+
+fn host_of(server: &str) -> String {
+    let url = server.parse::<http::Uri>().unwrap_or_default();
+    url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned()
+}
+
 /// Whether `server` is a load balancer or a tunnel, and not one control plane.
 fn is_users_choice(server: &str, cluster: &Cluster) -> bool {
-    let url = server.parse::<http::Uri>().unwrap_or_default();
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let host = host_of(server);
     let Ok(address) = host.parse::<std::net::IpAddr>() else { return true };
-    cluster.shared_api_names().iter().any(|name| name == host)
+    cluster.shared_api_names().contains(&host)
         && cluster.config.public_addresses.values().all(|one| *one != address)
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::difference::APPLY;
 use super::file::{ClusterFile, HostSpec, State};
 use super::first_run::{self, FirstRun};
-use super::observed::{HostState, Member, Observed, ReleaseState};
+use super::observed::{ClusterView, HostState, Member, Observed, ReleaseState};
 use super::{Change, Difference, Repair};
 use crate::config::Config;
 use crate::text::comma_separated;
@@ -29,7 +29,9 @@ pub(crate) fn leader<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&
     let present = file.hosts.iter().filter(|host| host.state == State::Present);
     let candidates =
         present.filter_map(|host| Some((host, observed.member(&host.name)?))).filter(|(_, member)| {
-            member.control_plane && !(member.settings.witness || member.is_unfinished && member.joined)
+            member.control_plane
+                && member.fence.is_none()
+                && !(member.settings.witness || member.is_unfinished && member.joined)
         });
     let best = candidates.min_by_key(|(host, member)| {
         (
@@ -87,7 +89,10 @@ pub(super) fn differences(file: &ClusterFile, observed: &Observed) -> Vec<Differ
         };
         found.extend(own.into_iter().map(|one| one.on(&host.name)));
     }
-    let is_off = |host: &HostSpec| observed.is_unreachable(&host.name);
+    let is_off = |host: &HostSpec| {
+        observed.is_unreachable(&host.name)
+            || observed.member(&host.name).is_some_and(|member| member.fence.is_some())
+    };
     if leader.is_none() && !file.hosts.iter().any(is_off) {
         found.push(conflict(
             "NoControlPlane",
@@ -141,6 +146,7 @@ fn obstacle(host: &HostSpec, leader: Option<&HostSpec>, observed: &Observed) -> 
     if let Some(other) = leader.and_then(|leader| observed.member(&leader.name))
         && other.name != member.name
         && !member.cas.iter().any(|ca| other.cas.contains(ca))
+        && !has_former_ca(&host.name, observed)
     {
         let cause = format!("{} and {} are in different clusters", host.name, other.name);
         return Some(conflict(
@@ -149,7 +155,42 @@ fn obstacle(host: &HostSpec, leader: Option<&HostSpec>, observed: &Observed) -> 
             "correct their addresses in the file, or run `wladm reset` on the host of a cluster that is gone",
         ));
     }
-    fixed_choice(host, member).filter(|_| host.state == State::Present)
+    namesake(host, member, observed)
+        .or_else(|| fixed_choice(host, member).filter(|_| host.state == State::Present))
+}
+
+/// A host that was replaced under its name may return. A step for it would remove or displace its successor.
+fn namesake(host: &HostSpec, member: &Member, observed: &Observed) -> Option<Difference> {
+    let view = observed.cluster.as_ref().filter(|view| view.error.is_none())?;
+    let name = &host.name;
+    let address = match view.record.store_members().find(|machine| machine.name == *name) {
+        Some(machine) => machine.address,
+        None => view.nodes.get(name).filter(|node| node.is_ready)?.address.parse().ok()?,
+    };
+
+    let affects_node = observed.is_leaving(host)
+        || member.control_plane != host.has_store()
+        || member.control_plane != view.has_store(name)
+        || member.is_unfinished
+        || member.fence.is_some()
+        || super::certificates::lockout(member).is_some();
+    (affects_node && !member.addresses.contains(&address)).then(|| {
+        conflict(
+            "OtherMachine",
+            format!(
+                "the cluster's {name} is at {address}, but {} leads to another machine",
+                host.destination()
+            ),
+            "correct its `ssh` in the file",
+        )
+    })
+}
+
+/// Whether the host trusts only CAs that the cluster had before it was restored from an older archive.
+pub(crate) fn has_former_ca(name: &str, observed: &Observed) -> bool {
+    let (Some(member), Some(view)) = (observed.member(name), &observed.cluster) else { return false };
+    let trusts = |cas: &[String]| member.cas.iter().any(|ca| cas.contains(ca));
+    trusts(&view.former_cas) && !trusts(&super::certificates::pins(view.record.ca.as_bytes()))
 }
 
 /// A difference for which there is no [`Change`].
@@ -188,10 +229,16 @@ fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Diffe
         return Vec::new();
     }
     let mut found = Vec::new();
+    let is_fenced = observed.member(name).is_some_and(|member| member.fence.is_some());
+    let mut planes = view.iter().flat_map(|view| &view.control_planes);
+    let is_live_witness = planes.any(|plane| plane.name == *name && plane.is_witness && plane.store_runs);
     let rejoins = host.state == State::Present && observed.is_leaving(host) && view.is_some();
     match (if rejoins { State::Absent } else { host.state }, observed.member(name)) {
         (State::Lost, _) if node.is_some_and(|node| node.is_ready) => {
             found.push(conflict("NotLost", format!("{name} is Ready, not lost"), ONCE_ABSENT));
+        }
+        (State::Lost, _) if is_live_witness => {
+            found.push(conflict("NotLost", format!("the witness {name} runs, and is not lost"), ONCE_ABSENT));
         }
         (State::Lost, _) => {
             found.extend(is_listed.then(|| step("NotRemoved", "it is still in the cluster", Change::Forget)))
@@ -215,13 +262,15 @@ fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Diffe
                 remedy,
             ));
         }
-        (State::Absent, _) if node.is_some_and(|node| !node.is_ready) => {
+        (State::Absent, _) if !is_fenced && node.is_some_and(|node| !node.is_ready) => {
             let cause = format!("{name} is not Ready, so it cannot be drained");
             let remedy = format!("to have its pods start elsewhere at once, {ONCE_LOST}");
             found.push(Difference::fault("CannotDrain", cause, remedy).with(Repair::Wait));
         }
         (State::Absent, member) => {
-            found.extend(is_listed.then(|| step("NotRemoved", "it is still in the cluster", Change::Remove)));
+            // The kubelet of a fenced host reaches no API server, so it cannot be drained.
+            let removal = if is_fenced { Change::Forget } else { Change::Remove };
+            found.extend(is_listed.then(|| step("NotRemoved", "it is still in the cluster", removal)));
             found.extend(member.map(|_| step("NotReset", "it is still installed", Change::Reset)));
             found.extend(rejoins.then(|| step("RoleDiffers", "its role differs", Change::Rejoin)));
         }
@@ -238,15 +287,19 @@ fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Diffe
             } else {
                 !is_listed
             };
-            if view.is_some() && is_removed && !member.is_unfinished {
-                let cause = format!("{name} is installed, but the cluster has removed it");
-                found.push(conflict("Removed", cause, format!("to have it join again, first {ONCE_ABSENT}")));
-            } else if view.is_some() && has_other_role {
+            let to_role = if host.has_store() { Change::Promote } else { Change::Demote };
+            if view.is_some() && is_fenced {
+                found.push(step("Fenced", "it is fenced, and has yet to join again", to_role));
+            } else if !member.control_plane && has_former_ca(name, observed) {
                 found.push(step(
-                    "RoleDiffers",
-                    "its role differs",
-                    if host.has_store() { Change::Promote } else { Change::Demote },
+                    "FormerCA",
+                    "a restore has taken back the CA that it trusts",
+                    Change::Readmit,
                 ));
+            } else if let Some(view) = view.filter(|_| is_removed && !member.is_unfinished) {
+                found.push(removed(member, view));
+            } else if view.is_some() && has_other_role {
+                found.push(step("RoleDiffers", "its role differs", to_role));
             } else if member.is_unfinished {
                 found.push(step(
                     "Unfinished",
@@ -271,6 +324,19 @@ fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Diffe
         found.push(step("LabelsDiffer", "its labels or taints differ", Change::Label));
     }
     found
+}
+
+fn removed(member: &Member, view: &ClusterView) -> Difference {
+    let name = &member.name;
+    let mut remedy = format!("to have it join again, first {ONCE_ABSENT}");
+    if let Some(server) = view.record.control_planes.first().filter(|_| !member.control_plane) {
+        remedy += &format!(
+            ". If it only joined after a backup that was restored, run `wladm address reconnect {}` on {name} instead",
+            server.address
+        );
+    }
+
+    conflict("Removed", format!("{name} is installed, but the cluster has removed it"), remedy)
 }
 
 pub(super) fn step(reason: &str, cause: &str, change: Change) -> Difference {

@@ -50,7 +50,7 @@ pub struct UpgradeArgs {
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Options {
     /// Upgrade even if the cluster is unhealthy, or a control plane runs another release. Roll back even if the
-    /// store loses its quorum meanwhile.
+    /// store loses its quorum meanwhile. With `apply`, also change a dataDir or snapshotter despite disruption budgets.
     #[arg(long)]
     pub force: bool,
     /// Do not take a backup before upgrading.

@@ -1,4 +1,5 @@
-//! Applies random edits of a cluster file to simulated hosts, with hosts off and runs killed.
+//! Applies random edits of a cluster file to simulated hosts, with hosts off, runs killed, and second users whose
+//! plans and files are stale.
 //!
 //! Comparison, plan and executor are the real ones. The hosts enforce nothing that protects the quorum: they panic
 //! where a request would lose it.
@@ -14,7 +15,8 @@ use rand::{Rng, SeedableRng};
 use serde_json::json;
 
 use self::world::World;
-use super::reconcile::{self, Mode};
+use super::reconcile::{self, Flags, Mode};
+use super::tests::parse;
 use crate::commands::model::file::{ClusterFile, HostSpec, Role, State};
 use crate::commands::model::{Repair, compare};
 use crate::commands::upgrade::Options;
@@ -24,6 +26,7 @@ use crate::progress::Timeout;
 const SEEDS: u64 = 60;
 const ROUNDS: usize = 10;
 const MAX_REMEDIES: usize = 20;
+const H1: &str = "{name: h1, role: control-plane}";
 const NAMES: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
 
 /// Edits the file, and does what the remedies say.
@@ -36,6 +39,15 @@ struct Operator {
 }
 
 impl Operator {
+    fn new(seed: u64) -> Self {
+        Self {
+            world: RefCell::default(),
+            file: parse(H1, "").unwrap(),
+            random: StdRng::seed_from_u64(seed),
+            seen: BTreeSet::new(),
+        }
+    }
+
     fn entry(&mut self, name: &str) -> &mut HostSpec {
         self.file.hosts.iter_mut().find(|host| host.name == name).unwrap()
     }
@@ -99,23 +111,36 @@ impl Operator {
     }
 
     async fn run(&self, mode: Mode) -> Result<()> {
+        self.run_with(&self.file, mode).await
+    }
+
+    async fn run_with(&self, file: &ClusterFile, mode: Mode) -> Result<()> {
         let options = Options { force: false, no_backup: false, timeout: Timeout { timeout: 1 } };
-        reconcile::run(&self.file, &self.world, mode, options, false).await
+        let new_cluster = self.world.borrow().config.is_none();
+        reconcile::run(file, &self.world, Flags { mode, options, move_volumes: false, new_cluster }).await
+    }
+
+    /// A second user makes a plan for `stale`, and goes on only after this operator's run.
+    async fn race(&mut self, stale: &ClusterFile, mode: Mode, fuel: usize) {
+        let before = self.world.get_mut().clone();
+        self.apply(fuel).await;
+        let after = World { fuel: usize::MAX, ..self.world.get_mut().clone() };
+
+        *self.world.get_mut() = World { meanwhile: Some(after.clone().into()), ..before };
+        println!("the second user: {:?}", self.run_with(stale, mode).await);
+        let world = self.world.get_mut();
+        if let Some(after) = world.meanwhile.take() {
+            *world = *after;
+        }
+
+        if after.matches(stale) && after.is_used {
+            assert_eq!(world.fuel, after.fuel, "a stale plan was carried out");
+        }
     }
 
     /// Runs `apply --check`, a dry run and `apply`. Returns whether the last succeeds.
     async fn apply(&mut self, fuel: usize) -> bool {
-        let world = self.world.get_mut();
-        world.fuel = fuel;
-        // No run can know of a cluster whose hosts are all off, and all workers in the file.
-        let is_hidden = |host: &HostSpec| {
-            host.state == State::Lost
-                || !world.installed.contains_key(&host.name)
-                || world.off.contains(&host.name) && !host.has_store()
-        };
-        if self.file.hosts.iter().all(is_hidden) {
-            world.off.retain(|name| !world.voters.contains(name));
-        }
+        self.world.get_mut().fuel = fuel;
         let before = self.world.get_mut().clone();
         let checked = self.run(Mode::Check).await;
         assert_eq!(checked.is_ok(), before.matches(&self.file), "--check: {checked:?}");
@@ -169,6 +194,10 @@ impl Operator {
                     world.nodes.retain(|name, _| {
                         !world.voters.contains(name) && !world.learners.contains(name) || name == survivor
                     });
+                    // An agent of an earlier release does not fence its host.
+                    for (name, own) in world.installed.iter_mut().filter(|(name, _)| *name != survivor) {
+                        own.is_fenced |= world.voters.contains(name) && self.random.random_bool(0.7);
+                    }
                     world.voters = [survivor.clone()].into();
                     world.learners.clear();
                 } else {
@@ -198,15 +227,21 @@ async fn every_sequence_of_edits_converges() {
     let first = number("WINDLASS_FIRST_SEED", 0);
     for seed in first..first + number("WINDLASS_SEEDS", SEEDS) {
         println!("seed {seed}");
-        let file = super::tests::parse("{name: h1, role: control-plane}", "").unwrap();
-        let mut operator =
-            Operator { world: RefCell::default(), file, random: StdRng::seed_from_u64(seed), seen };
+        let mut operator = Operator { seen, ..Operator::new(seed) };
         for _ in 0..ROUNDS {
+            let mut stale = operator.file.clone();
             for _ in 0..operator.random.random_range(1..5) {
                 operator.disturb();
+                if operator.random.random_bool(0.7) {
+                    stale.clone_from(&operator.file);
+                }
             }
             let fuel = operator.random.random_range(0..20);
-            operator.apply(fuel).await;
+            match operator.random.random_range(0..4) {
+                0 => operator.race(&stale, Mode::Ask, fuel).await,
+                1 => operator.race(&stale, Mode::Yes, fuel).await,
+                _ => _ = operator.apply(fuel).await,
+            }
             if operator.random.random_bool(0.6) {
                 operator.repair().await;
             }
@@ -229,5 +264,65 @@ async fn every_sequence_of_edits_converges() {
         "FixedSetting",
     ] {
         assert!(seen.contains(reason), "no sequence has met {reason}");
+    }
+}
+
+async fn running(hosts: &str) -> Operator {
+    let mut operator = Operator { file: parse(hosts, "").unwrap(), ..Operator::new(0) };
+    assert!(operator.apply(usize::MAX).await);
+    operator
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_yes_covers_only_the_plan_that_was_shown() {
+    let promoted = parse(&format!("{H1}, {{name: h2, role: control-plane}}"), "").unwrap();
+    let labelled = parse(&format!("{H1}, {{name: h2, labels: {{a: b}}}}"), "").unwrap();
+
+    // After the other user's promotion, the first file has nothing left to do, and the second would undo it.
+    for (stale, asks_again) in [(&promoted, false), (&labelled, true)] {
+        let operator = running(&format!("{H1}, {{name: h2}}")).await;
+        let before = operator.world.borrow().clone();
+        operator.run_with(&promoted, Mode::Yes).await.unwrap();
+        let after = World { declines: true, ..operator.world.take() };
+
+        operator.world.replace(World { meanwhile: Some(after.clone().into()), ..before });
+        assert_eq!(operator.run_with(stale, Mode::Ask).await.is_err(), asks_again);
+        assert_eq!(operator.world.take(), after);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_is_out_of_sight_gets_no_successor() {
+    for (entry, has_kubeconfig) in [
+        ("{name: h1, state: lost}", false),
+        ("{name: h1}", false),
+        ("{name: h1, state: absent}", false),
+        ("", true),
+    ] {
+        let mut operator = running(H1).await;
+        operator.world.get_mut().off.insert("h1".to_owned());
+        operator.world.get_mut().kubeconfig.take_if(|_| !has_kubeconfig);
+        operator.file = parse(&format!("{{name: h2, role: control-plane}}, {entry}"), "").unwrap();
+
+        let error = operator.run(Mode::Yes).await.unwrap_err();
+        assert!(error.to_string().contains("wladm restore"), "{entry}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fenced_members_join_again_wherever_a_run_is_killed() {
+    // The cluster counts a fenced member if the user has chosen against that member's restore.
+    for (fenced, is_counted) in [(&["h1", "h3"][..], false), (&["h1"], true), (&["h3"], true)] {
+        for fuel in 0..25 {
+            let mut operator =
+                running(&format!("{H1}, {{name: h2, role: control-plane}}, {{name: h3, role: witness}}"))
+                    .await;
+            let world = operator.world.get_mut();
+            fenced.iter().for_each(|name| world.own(name).is_fenced = true);
+            world.voters.retain(|name| is_counted || name == "h2");
+
+            operator.apply(fuel).await;
+            assert!(operator.apply(usize::MAX).await, "{fenced:?} {fuel}");
+        }
     }
 }

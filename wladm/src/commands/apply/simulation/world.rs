@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::record::Cluster;
 use crate::commands::apply::hosts::Hosts;
+use crate::commands::apply::precondition::Precondition;
 use crate::commands::apply::remote::Request;
 use crate::commands::model::certificates::HostCertificate;
 use crate::commands::model::file::{ClusterFile, HostSpec, Role, State};
@@ -22,6 +23,7 @@ use crate::health::host_report::HostReport;
 use crate::machine::Machine;
 use crate::node::leaves::KUBELET_CLIENT;
 use crate::node::settings::HostSettings;
+use crate::node::supervisor::fence::Fence;
 use crate::orders::action::Action;
 use crate::orders::staging::Manifest;
 
@@ -35,6 +37,8 @@ pub(super) struct Installation {
     /// Whether its store member and API server, or on a worker its kubelet, were stopped.
     pub is_stopped: bool,
     pub is_expired: bool,
+    /// Whether a restore elsewhere has stopped its store member.
+    pub is_fenced: bool,
     pub release: u32,
     pub config: Option<Config>,
     pub settings: HostSettings,
@@ -59,6 +63,11 @@ pub(super) struct World {
     pub release: u32,
     /// How many more changes the hosts complete before the run is killed.
     pub fuel: usize,
+    pub locked: BTreeSet<String>,
+    /// What a second user's run makes of the world while this run asks its question or waits for the lock.
+    pub meanwhile: Option<Box<World>>,
+    /// Whether the user refuses further plans.
+    pub declines: bool,
 }
 
 fn machine(name: &str) -> Machine {
@@ -71,7 +80,7 @@ impl World {
             && self
                 .installed
                 .get(name)
-                .is_some_and(|one| !one.is_stopped && !one.is_expired && !one.is_moving)
+                .is_some_and(|one| !one.is_stopped && !one.is_expired && !one.is_moving && !one.is_fenced)
     }
 
     fn has_quorum_without(&self, name: &str) -> bool {
@@ -249,6 +258,25 @@ impl World {
     fn respond(&mut self, host: &HostSpec, request: Request) -> Result<Value> {
         let name = &host.name;
         assert!(!self.off.contains(name), "{name} is off");
+        if request.is_inspection() {
+            return Ok(Value::Null);
+        }
+
+        let needs_lock = !matches!(request, Request::Run(_) | Request::SetFirstRun(FirstRun::Over));
+        let is_locked = self.locked.contains(name) || !self.locked.is_empty() && !self.voters.contains(name);
+        assert!(is_locked || !needs_lock, "{name} is changed without the lock");
+        if let Request::Ensure(Precondition::NoVote) = request {
+            assert!(!self.voters.contains(name), "a plan resets the voter {name}");
+        }
+        if request.is_guard() {
+            return Ok(Value::Null);
+        }
+
+        let is_fenced = self.installed.get(name).is_some_and(|own| own.is_fenced);
+        assert!(
+            !is_fenced || matches!(request, Request::TakeRole { .. }),
+            "{name} is used while it is fenced"
+        );
         self.tick()?;
         match request {
             Request::InstallPackages => {}
@@ -285,6 +313,8 @@ impl World {
                 self.own(name).is_finished = false;
                 self.tick()?;
                 self.own(name).has_store = control_plane;
+                self.tick()?;
+                self.own(name).is_fenced = false;
             }
             Request::AssignRole(Machine { name, control_plane: true, .. }) => self.learners.extend([name]),
             Request::AssignRole(machine) => self.remove_member(&machine.name),
@@ -357,6 +387,8 @@ impl Hosts for RefCell<World> {
             addresses: vec![machine(name).address],
             is_changing_storage: own.is_moving,
             first_run: own.first_run,
+            history: own.has_store.then_some(own.is_fenced.into()),
+            fence: own.is_fenced.then(Fence::default),
             cas: vec![String::new()],
             settings: own.settings,
             config: own.config,
@@ -376,6 +408,25 @@ impl Hosts for RefCell<World> {
         Ok(self.borrow().view(&host.name))
     }
 
+    async fn confirm(&self) -> Result<()> {
+        assert!(self.borrow().locked.is_empty(), "a question holds up other commands");
+        ensure!(!self.borrow().declines, "declined");
+        Ok(())
+    }
+
+    async fn lock(&self, host: &HostSpec) -> Result<()> {
+        let world = &mut *self.borrow_mut();
+        if let Some(changed) = world.meanwhile.take() {
+            *world = *changed;
+        }
+        world.locked.insert(host.name.clone());
+        Ok(())
+    }
+
+    async fn unlock(&self) {
+        self.borrow_mut().locked.clear();
+    }
+
     async fn reset(&self, HostSpec { name, .. }: &HostSpec) -> Result<()> {
         let world = &mut *self.borrow_mut();
         world.tick()?;
@@ -384,8 +435,8 @@ impl Hosts for RefCell<World> {
         world.staged.remove(name);
         if world.installed.remove(name).unwrap().first_run == FirstRun::Abandoned {
             assert_eq!(world.kubeconfig, None, "the kubeconfig outlives its CA");
-            let World { off, release, fuel, .. } = std::mem::take(world);
-            *world = World { off, release, fuel, ..World::default() };
+            let World { off, release, fuel, locked, .. } = std::mem::take(world);
+            *world = World { off, release, fuel, locked, ..World::default() };
         }
         Ok(())
     }
