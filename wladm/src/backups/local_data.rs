@@ -13,8 +13,8 @@ use super::save::{PartialArchive, Saved};
 use super::store_binary::{self, StoreBinary};
 use crate::command;
 use crate::config::Component;
-use crate::node::Host;
 use crate::node::data_directory::DataDirectory;
+use crate::node::{Host, data_links};
 
 /// Holds a copy of the member's files meanwhile. The next run removes what a killed one has left.
 const COPY: &str = "/var/lib/windlass/store-copy";
@@ -22,6 +22,7 @@ const COPY: &str = "/var/lib/windlass/store-copy";
 /// Writes the archive, and stops nothing. Blocks. The caller holds the host's lock.
 pub(crate) fn save(host: &Host, output: Option<&Path>) -> Result<Saved> {
     store_binary::ensure_windlass(host)?;
+    data_links::ensure_present(host)?;
     let data = DataDirectory::of(host);
     ensure!(data.has_member(), "{} holds no member's data: run this on another member", data.path.display());
     let binary = StoreBinary::find(Some(host))?;

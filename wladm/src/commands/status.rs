@@ -9,7 +9,7 @@ use super::model::{self, Difference, Severity, bullets, observe};
 use crate::cluster::previous_release;
 use crate::health::Outcome;
 use crate::machine::Machine;
-use crate::node::{Host, ingress, services};
+use crate::node::{Host, ingress, preflight, services};
 use crate::suggestion::{adapt, suggest};
 
 /// Flags of `wladm status`.
@@ -62,6 +62,7 @@ impl StatusArgs {
                 notes(&view).for_each(|note| eprintln!("Note: {}", adapt(note)));
             }
         }
+        preflight::directories_at_risk(&host).iter().for_each(|risk| eprintln!("Warning: {}", adapt(risk)));
         host.cluster.config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
         ensure!(faults.is_empty(), "unhealthy:{}{}", bullets(&faults), host.supervisor.diagnosis());
         Ok(())

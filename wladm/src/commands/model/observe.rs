@@ -33,7 +33,7 @@ use crate::node::members::{self, Store};
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::ServiceHealth;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Host, Service, address, leaves, release, services};
+use crate::node::{Host, Service, address, data_links, leaves, release, services};
 use crate::orders::action::Running;
 use crate::orders::staging::Manifest;
 use crate::store::history::{LocalHistory, exchange};
@@ -52,7 +52,10 @@ const MAX_TEXT_CHARS: usize = 1024;
 /// Observes this host. `wanted` is the release of the running wladm, if the host is to have that.
 pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Member> {
     let mut failures = Vec::new();
-    // First, since all else fails without the address.
+    // First, since all else fails without the disk or the address.
+    for (cause, remedy) in data_links::missing_disks(host) {
+        failures.push(Failure::new("DataDiskMissing", cause, remedy));
+    }
     for problem in address::problems(host)? {
         let (cause, remedy) = problem.split_once(": ").expect("a problem ends with its remedy");
         failures.push(Failure::new("AddressChanged", cause, remedy));

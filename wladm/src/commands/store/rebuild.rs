@@ -8,7 +8,7 @@ use crate::commands::setup;
 use crate::config::Component;
 use crate::node::data_directory::{DataDirectory, aside_name};
 use crate::node::members::Store;
-use crate::node::{Host, hardened, services};
+use crate::node::{Host, data_links, hardened, services};
 use crate::progress::Progress;
 use crate::store::history::LocalHistory;
 
@@ -18,6 +18,7 @@ const NO_QUORUM: &str = "nothing was changed, because the other members have no 
 
 /// Rebuilds the member. After an interruption it starts over, which is safe as the others keep their quorum.
 pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
+    data_links::ensure_present(&host)?;
     let own = host.machine.clone();
     progress.show("Checking the other members");
     ensure!(

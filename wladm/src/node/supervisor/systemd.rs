@@ -12,7 +12,7 @@ use crate::command::run;
 use crate::config::Component;
 use crate::files;
 use crate::node::services::CONTAINERD;
-use crate::node::{Service, http_proxy};
+use crate::node::{Service, http_proxy, pod_traces};
 use crate::text::hex;
 
 macro_rules! units {
@@ -90,8 +90,12 @@ pub(super) fn retain(keep: &dyn Fn(&str) -> bool) -> Result<()> {
     if unwanted.is_empty() {
         return Ok(());
     }
-    if unwanted.contains(&CONTAINERD) && installed().next().is_none() {
-        // The pods' slices outlive the kubelet, and containers outlive a runtime that was down.
+    // Pods that still run now are another cluster's, and share the slice.
+    if unwanted.contains(&CONTAINERD)
+        && installed().next().is_none()
+        && pod_traces::running(Path::new("/")).is_empty()
+    {
+        // The pods' slices outlive the kubelet.
         systemctl(&["stop", "kubepods.slice"])?;
     }
     systemctl(&["daemon-reload"])?;

@@ -184,7 +184,7 @@ async fn release(client: &Client, revision: i64) -> Result<()> {
     }
 
     let leases = client.api::<Lease>();
-    for name in ["kube-scheduler", "kube-controller-manager", "windlass-upgrade"] {
+    for name in ["kube-scheduler", "kube-controller-manager", crate::operation::LEASE] {
         let Some(mut lease) = leases.get(&Key::new(cluster::NAMESPACE, name)).await? else { continue };
         if lease.metadata.resource_version.as_deref().unwrap_or_default().parse::<i64>()? <= revision {
             lease.spec.get_or_insert_default().holder_identity = None;
