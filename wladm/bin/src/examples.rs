@@ -132,6 +132,8 @@ Show where the volumes are, and how full
 wladm volume list
 Move a database's volume, and its pod with it
 wladm volume move data-postgres-0 -n shop --to w2
+Use the copy on w2, where a restore has left the choice open
+wladm volume adopt shop/data-postgres-0 --node w2
 Leave the cluster and clean this host, without asking
 wladm reset --yes
 Clean a control plane whose cluster is gone

@@ -61,7 +61,7 @@ enum Command {
     Node(commands::node::Command),
     /// List the built-in volumes, and move them between nodes.
     #[command(subcommand)]
-    Volume(commands::volume::VolumeCommand),
+    Volume(commands::volume::Command),
     /// Remove pods, services, keys and state from this host.
     Reset(commands::reset::ResetArgs),
     /// Manage a federation, in which one cluster, the hub, places workloads in others.
@@ -149,7 +149,7 @@ fn run(command: Command) -> Result<()> {
         Command::Address(command) => block_on(address::run(command)),
         Command::Upgrade(args) => block_on(upgrade::run(args)),
         Command::Node(command) => block_on(commands::node::execute(command)),
-        Command::Volume(command) => block_on(commands::volume::run(command)),
+        Command::Volume(command) => block_on(commands::volume::execute(command)),
         Command::Reset(args) => block_on(commands::reset::run(&args)),
         Command::Federation(args) => block_on(federation::run(args)),
         Command::Lab(args) => lab::run(args),

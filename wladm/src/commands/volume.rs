@@ -1,23 +1,52 @@
-//! `wladm volume`: lists the volumes of the built-in StorageClasses, and moves them between nodes.
+//! `wladm volume`: lists the volumes of the built-in StorageClasses, moves them between nodes, and adopts data.
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Subcommand;
 use client::{Client, Key};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
+use super::model::{Difference, Severity};
 use crate::backups::space;
-use crate::backups::volumes::volume::Volume;
+use crate::backups::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
+use crate::health::Failure;
 use crate::node::Host;
 use crate::progress::Timeout;
+use crate::suggestion::adapt;
+use crate::volume_move::adopt::Adoption;
 use crate::volume_move::inventory::{self, Inventory};
 use crate::volume_move::mover::Mover;
-use crate::volume_move::protocol;
+use crate::volume_move::{protocol, repair};
 
 /// The subcommands of `wladm volume`.
 #[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum Command {
+    #[command(flatten)]
+    Released(VolumeCommand),
+    /// Use the data that a node holds, when a restore has left its PersistentVolume wrong or missing. Deletes no data.
+    #[non_exhaustive]
+    Adopt {
+        /// The volume, as pvc-UID, or as its claim's NAMESPACE/NAME.
+        volume: String,
+        /// The node whose copy is the right one.
+        #[arg(long)]
+        node: String,
+        /// For data without a claim: the claim to reserve it for, which need not exist yet.
+        #[arg(long, value_name = "NAMESPACE/NAME")]
+        claim: Option<String>,
+        /// Give up the copy on the volume's present node, and stop its pods regardless of disruption budgets.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
+}
+
+/// The subcommands `list` and `move`. The enum is released, and cannot gain a variant.
+#[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Show each volume's claim, node, size and use.
+    /// Show each volume's claim, node, size and use, and data that has no PersistentVolume.
     List,
     /// Move a claim's data to another node. Its pods are stopped only for the last changes.
     Move {
@@ -26,7 +55,7 @@ pub enum VolumeCommand {
         /// The claim's namespace [default: default].
         #[arg(short, long)]
         namespace: Option<String>,
-        /// The target [default: the fitting node with the fewest pods].
+        /// The target [default: the scheduler's choice].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
@@ -35,22 +64,34 @@ pub enum VolumeCommand {
 }
 
 /// Runs `wladm volume`.
+pub async fn execute(command: Command) -> Result<()> {
+    match command {
+        Command::Released(command) => run(command).await,
+        Command::Adopt { volume, node, claim, force, timeout } => {
+            let claim = claim.map(|claim| claim_key(&claim, None)).transpose()?;
+            let host = Host::open_control_plane()?;
+            let client = host.connect().await?;
+            Adoption { volume, node, claim, force }.run(&host, &client, timeout).await
+        }
+    }
+}
+
+/// Runs `wladm volume list` or `wladm volume move`.
 pub async fn run(command: VolumeCommand) -> Result<()> {
     let host = Host::open_control_plane()?;
     let client = host.connect().await?;
     let VolumeCommand::Move { claim, namespace, to, timeout } = command else {
         return list(&host, &client).await;
     };
-    let (named, name) = claim.split_once('/').unwrap_or((namespace.as_deref().unwrap_or("default"), &claim));
-    ensure!(
-        !named.is_empty() && !name.is_empty() && !name.contains('/'),
-        "{claim:?} is not NAME or NAMESPACE/NAME"
-    );
-    ensure!(namespace.as_ref().is_none_or(|flag| flag == named), "{claim} contradicts --namespace");
-    let key = Key::new(named, name);
+    let key = claim_key(&claim, namespace.as_deref())?;
     let claim = client.api::<PersistentVolumeClaim>().get(&key).await?;
     let claim = claim.with_context(|| format!("there is no claim {key}: see `wladm volume list`"))?;
     let bound = claim.spec.and_then(|spec| spec.volume_name).unwrap_or_default();
+
+    let survey = repair::survey(&host, &client, timeout).await?;
+    if let Some(finding) = survey.volume(&bound).and_then(|volume| survey.misplaced(volume)) {
+        bail!("{}", finding.failure);
+    }
 
     let mover = Mover::open(&host, &client, timeout).await?;
     let inventory = Inventory::read(&client).await?;
@@ -66,15 +107,54 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
     mover.run(&inventory, volume, to.as_deref()).await
 }
 
+/// Where the disks differ from the PersistentVolumes, for `wladm status` on a control plane.
+pub(super) async fn differences(host: &Host) -> Vec<Difference> {
+    let difference = |severity, failure: Failure| Difference { severity, ..failure.into() };
+    let findings = match async { inspect(host, &host.connect().await?).await }.await {
+        Ok((_, findings)) => findings,
+        Err(error) => {
+            let cause = format!("cannot compare the volumes with the disks: {error:#}");
+            return vec![difference(
+                Severity::Drift,
+                Failure::new("VolumesUnknown", cause, "see the API server's log"),
+            )];
+        }
+    };
+
+    let severity = |impact| if impact == Impact::Fault { Severity::Fault } else { Severity::Drift };
+    findings.into_iter().map(|finding| difference(severity(finding.impact), finding.failure)).collect()
+}
+
+async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Vec<Finding>)> {
+    let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
+    let mut findings = survey.findings();
+    findings.extend(shared::findings(client, &survey).await?);
+    Ok((survey, findings))
+}
+
+fn claim_key(claim: &str, namespace: Option<&str>) -> Result<Key> {
+    let (named, name) = claim.split_once('/').unwrap_or((namespace.unwrap_or("default"), claim));
+    let is_valid =
+        api::validation::dns_label(named).is_empty() && api::formats::dns_subdomain(name).is_empty();
+    ensure!(is_valid, "{claim:?} is not NAME or NAMESPACE/NAME");
+    ensure!(namespace.is_none_or(|flag| flag == named), "{claim} contradicts --namespace");
+    Ok(Key::new(named, name))
+}
+
 async fn list(host: &Host, client: &Client) -> Result<()> {
+    let (survey, findings) = inspect(host, client).await?;
     let transfers = Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await;
+
     let mut rows = vec![["CLAIM", "CLASS", "NODE", "SIZE", "USED"].map(str::to_owned)];
-    let mut warnings = Vec::new();
-    for volume in Volume::list(client).await?.iter().filter(|volume| volume.is_built_in()) {
-        let used = match &transfers {
+    let mut warnings = Vec::from_iter(findings.iter().map(|finding| format!("warning: {}", finding.failure)));
+    for volume in survey.volumes.iter().filter(|volume| volume.is_built_in() && !volume.is_being_reclaimed())
+    {
+        let used = match (survey.verdict(volume), &transfers) {
             _ if volume.node().is_none() => Ok("-".to_owned()),
-            Ok(transfers) => protocol::used_bytes(transfers, volume).await.map(space::display),
-            Err(error) => Err(anyhow!("{error}")),
+            (Verdict::Missing, _) => Ok("missing".to_owned()),
+            (Verdict::Proven(_) | Verdict::Elsewhere | Verdict::Departed(_), _) => Ok("elsewhere".to_owned()),
+            (_, Ok(transfers)) => protocol::used_bytes(transfers, volume).await.map(space::display),
+            (_, Err(error)) => Err(anyhow!("{error}")),
         };
         let used = used.unwrap_or_else(|error| {
             warnings.push(format!("warning: cannot measure the use: {error:#}"));
@@ -86,6 +166,10 @@ async fn list(host: &Host, client: &Client) -> Result<()> {
                 .map(|text| text.unwrap_or("-").to_owned());
         rows.push([volume.label(), class, node, size, used]);
     }
+    for (name, replica) in survey.unclaimed() {
+        rows.push([name, "-", replica.node, "-", "unclaimed"].map(str::to_owned));
+    }
+
     let widths = [0, 1, 2, 3, 4].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     for row in &rows {
         let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")));
@@ -94,7 +178,7 @@ async fn list(host: &Host, client: &Client) -> Result<()> {
     warnings.sort();
     warnings.dedup();
     for line in warnings.into_iter().chain(inventory::unfinished_move(client, None).await?) {
-        eprintln!("{line}");
+        eprintln!("{}", adapt(&line));
     }
     Ok(())
 }

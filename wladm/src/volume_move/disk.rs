@@ -3,7 +3,7 @@
 //! A sized volume moves as its image, so even a full one fits. All functions block.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,11 +14,13 @@ use defaults::path::IMPORTED_PREFIX;
 use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use tracing::warn;
 
-use super::protocol::{Request, Usage};
+use super::protocol::{Ends, Request, Usage};
 use super::rsync;
 use super::steps::{self, Disk, Place, Step};
 use crate::backups::reserve::Reserve;
 use crate::backups::volumes::disk::{Destination, ensure_provisioned, image, is_mounted};
+use crate::backups::volumes::location::WORK_PREFIX;
+use crate::backups::volumes::location::record::{Claim, Departure};
 use crate::node::Host;
 use crate::{command, files};
 
@@ -29,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct NodeDisk<'a> {
     layout: Destination<'a>,
+    node: &'a str,
+    request: &'a Request,
     pub is_sized: bool,
     pub work: PathBuf,
     /// The directory of volumes, or its nearest ancestor. `syncfs` reports the write errors since it was opened.
@@ -40,13 +44,16 @@ impl<'a> NodeDisk<'a> {
     pub(super) fn open(host: &'a Host, request: &'a Request) -> Result<Self> {
         let Request { id, volume, path, .. } = request;
         ensure_provisioned(path, volume)?;
+        crate::node::data_links::ensure_present(host)?;
         let mut layout = Destination::new(host, volume, false);
         layout.path.clone_from(path);
         let directory =
             path.ancestors().skip(1).find(|path| path.exists()).context("it is in no directory")?;
         Ok(Self {
-            work: layout.sibling(&format!(".move-{id}-")),
+            work: layout.sibling(&format!("{WORK_PREFIX}{id}-")),
             layout,
+            node: &host.machine.name,
+            request,
             is_sized: volume.is_sized(),
             filesystem: File::open(directory)?,
             reserve: Reserve::of(host)?,
@@ -106,7 +113,21 @@ impl<'a> NodeDisk<'a> {
         if step == Step::Fence {
             self.ensure_whole()?;
         }
-        steps::run(self, step)?;
+
+        // A late request finds no work directory, and so changes no record.
+        let ends = self.request.ends.as_ref().filter(|_| self.work.exists());
+        if let Some(ends) = ends {
+            self.record(step, ends)?;
+        }
+        let result = steps::run(self, step);
+        if self.exists(Place::Live)? {
+            self.layout.record(|record| record.departure = None);
+        } else if let Some(ends) = ends.filter(|_| step == Step::Discard) {
+            // A disk that was full has room now.
+            self.record(step, ends)?;
+        }
+        result?;
+
         if step == Step::Discard && !self.exists(Place::Live)? {
             files::remove(&self.layout.sibling(".lock-"))?;
         }
@@ -116,6 +137,28 @@ impl<'a> NodeDisk<'a> {
             && let Err(error) = self.mount()
         {
             warn!("cannot mount a moved volume; the kubelet tries again for its next pod: {error:#}");
+        }
+        Ok(())
+    }
+
+    /// Records the move ahead of the step, so that no crash leaves a renamed copy unexplained.
+    fn record(&self, step: Step, Ends { source, target }: &Ends) -> Result<()> {
+        let id = self.request.id;
+        let has_copy = self.exists(Place::Staged)? || self.exists(Place::Live)?;
+        match step {
+            Step::Fence | Step::Discard if self.node == source => {
+                self.layout
+                    .record(|record| record.departure = Some(Departure { target: target.clone(), id }));
+            }
+            // The target gets these steps only after the commit.
+            Step::Confirm | Step::Install { .. } if self.node == target && has_copy => {
+                self.layout.record(|record| {
+                    record.claim = Claim::of(&self.request.volume).or(record.claim.take());
+                    record.arrivals.insert(source.clone(), id);
+                    record.departure = None;
+                })
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -229,6 +272,12 @@ impl Disk for NodeDisk<'_> {
     }
 
     fn remove_work_directory(&self) -> Result<()> {
+        // A half-deleted copy must not pass for a whole one.
+        match fs::rename(self.path(Place::Staged), self.work.join("discarded")) {
+            Ok(()) => self.sync_names()?,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StorageFull) => {}
+            Err(error) => return Err(error.into()),
+        }
         Ok(process::remove_tree(&self.work)?)
     }
 

@@ -13,7 +13,7 @@ use crate::backups::volumes::volume::Volume;
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
 
-pub(super) const NAME: &str = "windlass-volume-move";
+pub(super) const NAME: &str = crate::backups::volumes::location::MOVE_JOURNAL;
 const ENTRY: &str = "move.json";
 const FORMAT: Format = Format { name: "volume move", version: 1 };
 

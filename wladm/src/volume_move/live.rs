@@ -116,14 +116,15 @@ impl Cluster for Live {
     }
 
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {
-        protocol::call(&self.transfers, node, request(journal, node, volume, Operation::Step(step))).await
+        protocol::call(&self.transfers, node, Request::of_move(journal, node, volume, Operation::Step(step)))
+            .await
     }
 
     async fn transfer(&self, journal: &Journal, volume: &Volume, pass: Pass) -> Result<()> {
         let compress = volume.is_sized() || self.is_sparse.get();
         let ends =
             [(&*journal.source, Role::Sender), (&*journal.target, Role::Receiver)].map(|(node, role)| {
-                (node, request(journal, node, volume, Operation::Transfer { role, pass, compress }))
+                (node, Request::of_move(journal, node, volume, Operation::Transfer { role, pass, compress }))
             });
         let verb = if pass == Pass::First { "Copying" } else { "Comparing" };
         let bytes = Cell::new(0);
@@ -138,8 +139,4 @@ impl Cluster for Live {
             never = report => never,
         }
     }
-}
-
-fn request(journal: &Journal, node: &str, volume: &Volume, operation: Operation) -> Request {
-    Request { id: journal.id, volume: volume.clone(), path: journal.path(node, volume), operation }
 }

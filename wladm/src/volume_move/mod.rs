@@ -4,11 +4,14 @@
 //! the data's safety rests, is in [`coordinator`] and [`steps`]. Both do their I/O through traits, and so also run in
 //! the simulation.
 
+pub(crate) mod adopt;
 pub(crate) mod agent;
 pub(crate) mod inventory;
 pub(crate) mod mover;
 pub(crate) mod protocol;
 pub(crate) mod recovery;
+pub(crate) mod repair;
+pub(crate) mod restored;
 
 mod coordinator;
 mod disk;
@@ -16,6 +19,8 @@ mod journal;
 mod link;
 mod live;
 mod placement;
+#[cfg(test)]
+mod restore_tests;
 mod rsync;
 #[cfg(test)]
 mod simulation;

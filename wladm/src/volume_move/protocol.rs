@@ -38,6 +38,16 @@ pub(super) struct Request {
     /// The volume's path on this node.
     pub path: PathBuf,
     pub operation: Operation,
+    /// For the nodes' records. An earlier release's coordinator sends none.
+    #[serde(default)]
+    pub ends: Option<Ends>,
+}
+
+/// The two nodes of a move.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Ends {
+    pub source: String,
+    pub target: String,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -69,12 +79,13 @@ pub(super) struct Usage {
 impl Request {
     /// A request to the volume's node, outside any move.
     pub(super) fn new(volume: &Volume, operation: Operation) -> Self {
-        Self { id: 0, volume: volume.clone(), path: volume.path().to_owned(), operation }
+        Self { id: 0, volume: volume.clone(), path: volume.path().to_owned(), operation, ends: None }
     }
 
     /// A request to the source or the target of a move.
     pub(super) fn of_move(journal: &Journal, node: &str, volume: &Volume, operation: Operation) -> Self {
-        Self { id: journal.id, path: journal.path(node, volume), ..Self::new(volume, operation) }
+        let ends = Some(Ends { source: journal.source.clone(), target: journal.target.clone() });
+        Self { id: journal.id, ends, path: journal.path(node, volume), ..Self::new(volume, operation) }
     }
 }
 

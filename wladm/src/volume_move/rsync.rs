@@ -13,7 +13,7 @@ use tokio::process::Command;
 use crate::command;
 
 /// The name of the copy in the receiver's directory.
-pub(super) const DATA: &str = "data";
+pub(super) const DATA: &str = crate::backups::volumes::location::STAGED;
 const NAMESPACES: &str = "--mount --propagation=slave --net --pid --fork --kill-child sh -ec";
 /// The runtime labels a volume for each pod, and `--acls` covers `system.*`. Twice `-X` includes rsync's own attributes.
 /// Never `--inplace`, which with `--sparse` corrupts an existing file before rsync 3.3.

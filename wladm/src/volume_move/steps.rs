@@ -9,7 +9,7 @@ pub(super) enum Step {
     Prepare,
     /// Takes the source's copy away from pods, for good unless it is installed again.
     Fence,
-    /// Fails unless the node has a copy that it can install. Changes nothing.
+    /// Fails unless the node has a copy that it can install. Changes no copy.
     Confirm,
     /// Gives the copy to pods, and removes the work directory.
     Install { must_exist: bool },
@@ -47,6 +47,7 @@ pub(super) fn run(disk: &impl Disk, step: Step) -> Result<()> {
         Step::Prepare => disk.create_work_directory()?,
         Step::Fence => {
             ensure!(disk.has_work_directory()?, "the move has ended");
+            ensure!(!disk.exists(Place::Staged)?, "its work directory has an earlier copy: move that away");
             disk.ensure_unused()?;
             disk.unmount()?;
             disk.rename(Place::Live, Place::Staged)?;
@@ -77,10 +78,7 @@ pub(super) async fn receive(disk: &impl Disk, transfer: impl Future<Output = Res
 fn ensure_installable(disk: &impl Disk, must_exist: bool) -> Result<()> {
     match (disk.exists(Place::Staged)?, disk.exists(Place::Live)?) {
         (true, true) => bail!("other data has taken the volume's place: move that away"),
-        (false, false) if must_exist => bail!(
-            "the data is missing: check that its disk is mounted. If a restore has brought back an old move, \
-             delete the ConfigMap kube-system/windlass-volume-move"
-        ),
+        (false, false) if must_exist => bail!("the data is missing: check that its disk is mounted"),
         _ => Ok(()),
     }
 }

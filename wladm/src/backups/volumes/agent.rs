@@ -9,10 +9,12 @@ use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use process::Drain;
 use tokio::sync::Semaphore;
+use tokio::sync::watch::{Sender, channel};
 use tracing::{info, warn};
 
 use super::demand::Demand;
 use super::disk::{self, Destination};
+use super::location::reporter;
 use super::transfer::{self, Connection, INVITATION, MOVE_INVITATION, Request, respond};
 use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
@@ -29,13 +31,22 @@ static RESTORING: Mutex<()> = Mutex::new(());
 /// Serves the request that follows an invitation. Blocks.
 type Serve = fn(&Host, &str) -> Result<()>;
 
-/// Starts the agent's task that sends and receives this node's volumes.
+/// Starts the agent's tasks that report, send and receive this node's volumes.
 pub(crate) fn spawn(client: &Client, current: &HostWatch, serve_move: Serve, drain: &Drain) {
+    let (publish, nodes) = channel(Node::default());
+    spawn_restarting(drain, "volume-report", {
+        let client = client.clone();
+        let current = current.clone();
+        move || reporter::run(client.clone(), current.clone(), nodes.clone())
+    });
+
     let (client, current) = (client.clone(), current.clone());
-    spawn_restarting(drain, "volume-transfer", move || watch(client.clone(), current.clone(), serve_move));
+    spawn_restarting(drain, "volume-transfer", move || {
+        watch(client.clone(), current.clone(), serve_move, publish.clone())
+    });
 }
 
-async fn watch(client: Client, current: HostWatch, serve_move: Serve) -> Result<()> {
+async fn watch(client: Client, current: HostWatch, serve_move: Serve, publish: Sender<Node>) -> Result<()> {
     let fields = format!("metadata.name={}", current.borrow().machine.name);
     let mut events =
         client.watch(&Target::of::<Node>(), &ListOptions { fields, ..ListOptions::default() }).await?;
@@ -43,6 +54,8 @@ async fn watch(client: Client, current: HostWatch, serve_move: Serve) -> Result<
         [(INVITATION, serve as Serve, String::new()), (MOVE_INVITATION, serve_move, String::new())];
     while let Some(event) = events.next().await.transpose()? {
         let node: Node = client::decode(&event.object)?;
+        publish.send_replace(node.clone());
+
         let mut annotations = node.metadata.annotations.unwrap_or_default();
         for (name, serve, last) in &mut protocols {
             let Some(invitation) = annotations.remove(*name).filter(|invitation| invitation != last) else {
@@ -52,10 +65,14 @@ async fn watch(client: Client, current: HostWatch, serve_move: Serve) -> Result<
             let permit = TRANSFERS.acquire().await?;
             let host = current.borrow().clone();
             let serve = *serve;
+            let publish = publish.clone();
             // A transfer outlives this watch.
             drop(detached(move || {
                 let _permit = permit;
-                serve(&host, &invitation).inspect_err(|error| warn!("a volume transfer failed: {error:#}"))
+                let served = serve(&host, &invitation);
+                // The reporter reads the disk again.
+                publish.send_modify(|_| {});
+                served.inspect_err(|error| warn!("a volume transfer failed: {error:#}"))
             }));
         }
     }

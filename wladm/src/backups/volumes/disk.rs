@@ -11,6 +11,7 @@ use defaults::path::{IMAGE_SUFFIX, IMPORTED_PREFIX, KUBELET_ROOT};
 use jiff::Timestamp;
 
 use super::demand::Demand;
+use super::location::record::Record;
 use super::transfer::Restored;
 use super::tree::{self, Stats};
 use super::volume::Volume;
@@ -80,6 +81,7 @@ impl<'a> Destination<'a> {
     /// Whether the volume may be written. Fails if it would be replaced under a pod.
     pub(crate) fn accepts(&self) -> Result<bool> {
         ensure_provisioned(&self.path, self.volume)?;
+        crate::node::data_links::ensure_present(self.host)?;
         let has_directory =
             self.path.try_exists()? && !is_bare_mount_point(self.volume, &self.path.metadata()?);
         if !has_directory
@@ -111,6 +113,7 @@ impl<'a> Destination<'a> {
             let replaced = self.set_aside()?;
             fs::rename(root, &self.path)?;
             File::open(staging.join(".."))?.sync_all()?;
+            self.record(|record| record.departure = None);
             Ok(Restored { path: self.path.clone(), replaced })
         };
         let written = write().with_context(|| format!("cannot write {}", self.path.display()));
@@ -123,6 +126,10 @@ impl<'a> Destination<'a> {
         let file = File::create(self.sibling(".lock-"))?;
         file.lock()?;
         Ok(file)
+    }
+
+    pub(crate) fn record(&self, change: impl FnOnce(&mut Record)) {
+        Record::update(&self.host.volume_directory(), self.volume.name(), change);
     }
 
     pub(crate) fn sibling(&self, prefix: &str) -> PathBuf {

@@ -7,6 +7,7 @@
 mod agent;
 mod demand;
 pub(crate) mod disk;
+pub(crate) mod location;
 mod plan;
 pub(crate) mod restore;
 mod save;

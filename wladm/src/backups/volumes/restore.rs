@@ -9,13 +9,14 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use serde_json::{Value, json};
 
 use super::demand::Demand;
+use super::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use super::plan::{Home, VolumeArgs};
 use super::transfer::{MAX_TRANSFER_TIME, Request, Restored, Transfers, response};
 use super::volume::Volume;
 use super::wire::ChunkWriter;
 use super::{Entry, Outcome, read_sections};
 use crate::backups::archive::Archive;
-use crate::health::backups::printable;
+use crate::suggestion::suggest;
 
 /// Restores the selected volumes, and prints a line for each. One that fails does not stop the others. Blocks.
 pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &VolumeArgs) -> Result<()> {
@@ -29,16 +30,19 @@ pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &Vo
     if archive.volumes.is_empty() {
         println!("{}", super::describe(&[]));
     }
+
+    let survey =
+        transfers.runtime.block_on(Survey::take(&transfers.host, &transfers.client, RESPONSE_TIMEOUT))?;
     let mut failures = 0;
     read_sections(&mut archive.volume_sections()?, &mut |index, data| {
         let Some(entry) = archive.volumes.get(index).filter(|entry| args.selects(&entry.volume)) else {
             return;
         };
-        let result = restore(&mut transfers, entry, data, args).unwrap_or_else(|error| {
+        let result = restore(&mut transfers, entry, data, args, &survey).unwrap_or_else(|error| {
             failures += 1;
             format!("NOT RESTORED: {error:#}")
         });
-        println!("{}: {}", entry.volume.label(), printable(&result));
+        suggest!("{}: {}", entry.volume.label(), result.replace(char::is_control, " "));
     })?;
     ensure!(failures == 0, "{failures} of the volumes could not be restored");
     Ok(())
@@ -49,6 +53,7 @@ fn restore(
     entry: &Entry,
     data: &mut dyn Read,
     args: &VolumeArgs,
+    survey: &Survey,
 ) -> Result<String> {
     let skip = |why: &str| if args.claim.is_empty() { Ok(format!("skipped: {why}")) } else { bail!("{why}") };
     let stats = match &entry.outcome {
@@ -63,6 +68,15 @@ fn restore(
     let node = args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
     let needs_object = node != current || !exists;
 
+    // The archive is the last resort, so a copy on any disk comes first.
+    let verdict = survey.verdict(&volume);
+    let has_changed = exists && survey.volume(volume.name()).is_none_or(|seen| seen.uid() != volume.uid());
+    ensure!(
+        verdict != Verdict::Changing && !has_changed,
+        "it is being moved or created: run the command again"
+    );
+    let objection = survey.objection_to_restore(&volume);
+
     let demand = Demand { stats, size: volume.enforced_size(&claim) };
     let request = Request::Restore { volume: volume.clone(), overwrite: args.overwrite, demand };
     let mut connection = transfers.request(node, &request, MAX_TRANSFER_TIME)?;
@@ -72,6 +86,13 @@ fn restore(
         return skip(&why);
     }
     let mut chunks = ChunkWriter(connection.get_mut());
+    if let Some(objection) = objection.as_ref().filter(|_| !args.overwrite) {
+        // Only now is it known that an earlier release's node has no data. It rejects an empty stream.
+        chunks.finish()?;
+        _ = response::<Restored>(&mut connection);
+        bail!("{objection}. To use the archive's data instead, add --claim {} --overwrite", volume.label());
+    }
+
     io::copy(data, &mut chunks)?;
     chunks.finish()?;
     let Restored { path, replaced } = response(&mut connection)?;
@@ -81,11 +102,16 @@ fn restore(
         let recreated = runtime.block_on(recreate(&client, &volume, node, &path));
         recreated.context("cannot move the PersistentVolume; run the command again with --overwrite")?;
     }
+    if node != current || objection.is_some() {
+        let key = Key::new("", volume.name());
+        let choice = Volume::unverified(Some(node));
+        runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &choice))?;
+    }
     if volume.is_sized() {
         result += "; its next pod waits until the kubelet has copied it into an image of the claim's size";
     }
     if node != current {
-        result += &format!("; what {current} has at {} stays there", volume.path().display());
+        result += &format!("; what {current} has stays on its disk");
     }
     result.extend(replaced.map(|path| format!("; the earlier data is in {}", path.display())));
     Ok(result)

@@ -4,14 +4,21 @@ use std::path::Path;
 
 use anyhow::Result;
 use api::quantity::Quantity;
-use client::{Client, Key, ListOptions, Object, Target};
+use client::{Client, Key, ListOptions, Object, PatchKind, Target};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The annotation for which the scheduler and the kubelet make new pods of a volume wait.
 pub(crate) const MOVING_TO: &str = "local.windlass.dev/moving-to";
-const PROVISIONER: &str = "windlass.dev/local";
+/// The label of a volume that has yet to be compared with the disks. The control planes' agents watch for it.
+pub(crate) const UNVERIFIED: &str = "local.windlass.dev/unverified";
+/// The annotation of a volume whose reclaim policy a restore has changed from `Delete` to `Retain`.
+pub(crate) const REPRIEVED: &str = "local.windlass.dev/retained-by-restore";
+/// The annotation that names the node whose copy the user has chosen over all others.
+const CHOSEN: &str = "local.windlass.dev/chosen";
+const FINALIZER: &str = "windlass.dev/local-volume";
+pub(super) const PROVISIONER: &str = "windlass.dev/local";
 const NODE: &str = "local.windlass.dev/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -22,12 +29,62 @@ pub(crate) struct Volume(pub Value);
 impl Volume {
     /// The cluster's volumes in the order of their labels, without those that are being reclaimed.
     pub(crate) async fn list(client: &Client) -> Result<Vec<Self>> {
+        let mut volumes = Self::list_all(client).await?;
+        volumes.retain(|volume| !volume.is_being_reclaimed());
+        Ok(volumes)
+    }
+
+    /// All volumes of the cluster, in the order of their labels.
+    pub(crate) async fn list_all(client: &Client) -> Result<Vec<Self>> {
         let page = client.list(&Target::of::<PersistentVolume>(), &ListOptions::default()).await?;
         let mut volumes: Vec<Self> =
             page.items.iter().map(|json| client::decode(json)).collect::<Result<_, _>>()?;
-        volumes.retain(|volume| !volume.is_being_reclaimed());
         volumes.sort_by_cached_key(Self::label);
         Ok(volumes)
+    }
+
+    /// A new volume of the built-in provisioner, which is yet to be [`relocated`](Self::relocated) to its node.
+    pub(crate) fn provisioned(name: &str, spec: Value) -> Self {
+        let annotations = json!({"pv.kubernetes.io/provisioned-by": PROVISIONER});
+        Self(
+            json!({"metadata": {"name": name, "annotations": annotations, "finalizers": [FINALIZER]}, "spec": spec}),
+        )
+    }
+
+    /// Applies a merge patch, and returns the result. Fails if the object has been replaced.
+    pub(crate) async fn patch(&self, client: &Client, mut patch: Value) -> Result<Self> {
+        patch["metadata"]["uid"] = self.uid().into();
+        let key = Key::new("", self.name());
+        Ok(Self(json!(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &patch).await?)))
+    }
+
+    /// The patch that has a volume compared with the disks, with the node that the user has `chosen`, if any.
+    pub(crate) fn unverified(chosen: Option<&str>) -> Value {
+        json!({"metadata": {"labels": {UNVERIFIED: "true"}, "annotations": {CHOSEN: chosen}}})
+    }
+
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.0["metadata"]["labels"][UNVERIFIED].is_string()
+    }
+
+    pub(crate) fn is_chosen(&self) -> bool {
+        self.node().is_some_and(|node| self.0["metadata"]["annotations"][CHOSEN] == node)
+    }
+
+    pub(crate) fn is_reprieved(&self) -> bool {
+        self.0["metadata"]["annotations"][REPRIEVED].is_string()
+    }
+
+    /// The last part of the path, also of a volume that an administrator wrote for a retained directory.
+    pub(crate) fn directory_name(&self) -> Option<&str> {
+        let path = ["local", "hostPath"].iter().find_map(|source| self.0["spec"][source]["path"].as_str())?;
+        Path::new(path).file_name()?.to_str()
+    }
+
+    /// The volume as one whose data is an image, or is not.
+    pub(crate) fn with_image(mut self, has_image: bool) -> Self {
+        self.0["spec"]["local"]["fsType"] = has_image.then_some("ext4").into();
+        self
     }
 
     pub(crate) fn uid(&self) -> &str {
@@ -87,12 +144,22 @@ impl Volume {
         self.is_released() && self.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
     }
 
-    /// A new object for the same claim, with the data at `path` on `node`.
-    pub(crate) fn relocated(&self, node: &Node, path: &Path) -> Self {
+    /// The object without what the API server has set, so that it can be created again.
+    pub(crate) fn renewed(&self) -> Self {
         let mut new = json!({"apiVersion": "v1", "kind": "PersistentVolume", "spec": self.0["spec"]});
         for field in ["name", "labels", "annotations", "finalizers"] {
             new["metadata"][field] = self.0["metadata"][field].clone();
         }
+        Self(new)
+    }
+
+    /// A new object for the same claim, with the data at `path` on `node`.
+    pub(crate) fn relocated(&self, node: &Node, path: &Path) -> Self {
+        let mut new = self.renewed().0;
+        if self.is_chosen() {
+            new["metadata"]["annotations"][CHOSEN] = node.name().into();
+        }
+
         let (selector, key, value) =
             match node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)) {
                 Some(hostname) => ("matchExpressions", HOSTNAME, hostname.as_str()),
@@ -116,7 +183,7 @@ impl Volume {
 #[cfg(test)]
 impl Volume {
     /// The volume `pvc-1` of the claim `default/data`, in `directory` on the node `w1`.
-    pub(super) fn example(directory: &Path) -> Self {
+    pub(crate) fn example(directory: &Path) -> Self {
         let annotations = json!({NODE: "w1", "pv.kubernetes.io/provisioned-by": PROVISIONER});
         let spec = json!({"claimRef": {"namespace": "default", "name": "data"}, "local": {"path": directory.join("pvc-1")}});
         Self(json!({"metadata": {"name": "pvc-1", "annotations": annotations}, "spec": spec}))

@@ -1,6 +1,7 @@
 //! `wladm node`: drains a host, or takes it out of the cluster.
 
 mod compat;
+mod strays;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
@@ -10,6 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 pub use self::compat::{NodeCommand, run};
 use super::drain;
 use super::model::{observe, quorum};
+use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
 use crate::cluster::record::Cluster;
 use crate::cluster::{self, claims};
 use crate::machine::Machine;
@@ -18,6 +20,7 @@ use crate::node::members::Store;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::volume_move::inventory::unfinished_move;
+use crate::volume_move::repair;
 
 /// The subcommands of `wladm node`.
 #[derive(Debug, Subcommand)]
@@ -60,12 +63,26 @@ async fn drain_node(name: &str, timeout: Timeout) -> Result<()> {
     let node = client.api::<Node>().get(&Key::new("", name)).await?;
     let node = node.with_context(|| format!("the cluster has no node {name}: see `wladm status`"))?;
     ensure!(cluster::is_ready(&node), "{name} is not Ready, so it cannot be drained");
+
+    strays::ensure_none(&repair::survey(&host, &client, timeout).await?, name)?;
     drain::run(&host, &client, &node, true, timeout).await?;
     if let Some(left) = drain::volumes_left(&client, &node).await? {
         bail!(
             "the pods of {name} are evicted, but these volumes are not of a built-in class, and stay there: {left}"
         );
     }
+
+    let survey = repair::survey(&host, &client, timeout).await?;
+    strays::ensure_none(&survey, name)?;
+    strays::warnings(&survey, &node).iter().for_each(|warning| eprintln!("{warning}"));
+    if survey.silence(name).is_some() {
+        let directory = survey.directory.display();
+        suggest!(
+            "{name} is drained. Check {directory} there before you retire it. To use it again: wlctl uncordon {name}"
+        );
+        return Ok(());
+    }
+
     let is_control_plane = host.cluster.control_planes.iter().any(|one| one.name == name);
     let condition = if is_control_plane { " if a majority of the control planes stays up" } else { "" };
     suggest!("{name} is drained, and can be switched off{condition}. To use it again: wlctl uncordon {name}");
@@ -92,6 +109,17 @@ async fn remove(name: String, force: bool, move_volumes: bool, timeout: Timeout)
     }
     let mut subject = node.clone().unwrap_or_default();
     subject.metadata.name = Some(name.clone());
+
+    // A dead host must be removable while a move waits for it.
+    let survey = match force {
+        true => Survey::take(&host, &client, RESPONSE_TIMEOUT).await?,
+        false => repair::survey(&host, &client, timeout).await?,
+    };
+    if move_volumes {
+        strays::ensure_none(&survey, &name)?;
+    }
+    strays::warnings(&survey, &subject).iter().for_each(|warning| progress.note(warning));
+
     if !move_volumes && let Some(left) = drain::volumes_left(&client, &subject).await? {
         // On standard error, which `wladm apply` shows too.
         progress.note(&format!(

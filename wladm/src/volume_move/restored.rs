@@ -1,0 +1,140 @@
+//! What a restore does about volumes, whose data it does not roll back with their objects.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{Client, Key, Object, Target};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use serde_json::{Value, json};
+
+use super::journal::{Journal, Phase};
+use super::repair::Repairer;
+use crate::backups::archive::Archive;
+use crate::backups::blocking::detached;
+use crate::backups::volumes::location::{RESPONSE_TIMEOUT, shared};
+use crate::backups::volumes::volume::{MOVING_TO, REPRIEVED, Volume};
+use crate::backups::volumes::{self, Transfers, VolumeArgs, restore};
+use crate::node::Host;
+use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
+
+/// How long agents have to find the restored API server. The control plane's agent sees to those that come later.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Timeout = Timeout { timeout: 60 };
+
+/// Keeps the restored objects from ordering anything about data. Runs before the agent and the controller manager
+/// start, and can be repeated.
+pub(crate) async fn distrust(client: &Client) -> Result<()> {
+    mark_all(client).await?;
+
+    // The move has gone on since, so ending it from this phase could install an old copy or discard the current one.
+    if let Some(journal) = Journal::load(client).await? {
+        for volume in journal.volumes.iter().filter(|_| journal.phase == Phase::Committed) {
+            tolerate(volume, recreate_if_deleted(client, volume).await)?;
+        }
+        mark_all(client).await?;
+        journal.delete(client).await?;
+    }
+    Ok(())
+}
+
+/// Follows the moves that the disks prove, and prints what is left for the user.
+pub(crate) async fn report(host: &Host) {
+    let compare = async {
+        let client = host.connect().await?;
+        let timeout =
+            if Volume::list(&client).await?.is_empty() { RESPONSE_TIMEOUT } else { RECONNECT_TIMEOUT };
+        let repairer = Repairer::wait(host, &client, &mut Progress::new(LOCK_TIMEOUT)).await?;
+        let survey = repairer.run(timeout, |line| println!("{line}")).await?;
+
+        let mut findings = survey.findings();
+        findings.extend(shared::findings(&client, &survey).await?);
+        anyhow::Ok(findings)
+    };
+    match compare.await {
+        Ok(findings) => findings.iter().for_each(|finding| suggest!("Warning: {}.", finding.failure)),
+        Err(error) => {
+            suggest!("Warning: cannot check the volumes ({error:#}). Run `wladm volume list` here.")
+        }
+    }
+}
+
+/// Runs `wladm restore --volumes` with a verified archive.
+pub(crate) async fn restore_volumes(
+    host: &Host,
+    archive: Archive,
+    selection: VolumeArgs,
+    timeout: Timeout,
+) -> Result<()> {
+    let client = host.connect().await?;
+    let repairer = Repairer::wait(host, &client, &mut Progress::new(timeout)).await?;
+    repairer.run(RECONNECT_TIMEOUT, |line| println!("{line}")).await?;
+
+    let transfers = Transfers::listen(host, client.clone(), Duration::from_secs(timeout.timeout)).await?;
+    let restored = detached(move || volumes::restore_all(transfers, &archive, &selection)).await;
+
+    // Sets aside the copies that the restored ones replace.
+    let settled = repairer.run(RESPONSE_TIMEOUT, |line| println!("{line}")).await;
+    restored.and(settled.map(drop))
+}
+
+async fn mark_all(client: &Client) -> Result<()> {
+    let mut volumes = Volume::list_all(client).await?;
+    volumes.retain(Volume::is_built_in);
+    // A kubelet may find a restored order to delete these as soon as it reconnects.
+    volumes.sort_by_key(|volume| !volume.is_being_reclaimed());
+
+    for volume in &volumes {
+        let claim = restore::current_claim(client, volume).await?;
+        let namespace = match volume.claim() {
+            Some(claim) => client.api::<Namespace>().get(&Key::new("", claim.namespace)).await?,
+            None => None,
+        };
+        let marks = marks(volume, &claim, namespace.as_ref());
+        tolerate(volume, volume.patch(client, marks).await.map(drop))?;
+    }
+    Ok(())
+}
+
+/// The patch for a restored volume. A deletion that was under way may have been called off since, so it is held back.
+pub(super) fn marks(volume: &Volume, claim: &Value, namespace: Option<&Namespace>) -> Value {
+    let mut patch = if volume.node().is_some() { Volume::unverified(None) } else { json!({}) };
+    patch["metadata"]["annotations"][MOVING_TO] = Value::Null;
+
+    let spec = &volume.0["spec"];
+    let owner = &spec["claimRef"]["uid"];
+    let loses_claim = claim["metadata"]["uid"] != *owner
+        || claim["metadata"]["deletionTimestamp"].is_string()
+        || namespace.is_some_and(Object::is_terminating);
+    if spec["persistentVolumeReclaimPolicy"] == "Delete" && owner.is_string() && loses_claim {
+        patch["metadata"]["annotations"][REPRIEVED] = "true".into();
+        patch["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+    }
+    patch
+}
+
+/// The backup may have caught a move between deleting a PersistentVolume and creating its successor.
+async fn recreate_if_deleted(client: &Client, volume: &Volume) -> Result<()> {
+    match restore::get(client, &Target::of::<PersistentVolume>().named(volume.name())).await?.map(Volume) {
+        Some(present) if !present.is_terminating() => return Ok(()),
+        Some(present) => restore::delete_object(client, present.name(), present.uid()).await?,
+        None => {}
+    }
+
+    client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.renewed().0)?).await?;
+    Ok(())
+}
+
+/// An admission webhook, whose pods may need the restore to finish first, must not fail it.
+fn tolerate(volume: &Volume, result: Result<()>) -> Result<()> {
+    let is_rejection = |error: &anyhow::Error| {
+        matches!(error.downcast_ref().and_then(client::Error::code), Some(400 | 403 | 422 | 500))
+    };
+    match result {
+        Err(error) if is_rejection(&error) => {
+            eprintln!("Warning: cannot update the PersistentVolume {}: {error:#}", volume.name());
+            Ok(())
+        }
+        result => result,
+    }
+}
