@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use super::model::observed::{ClusterView, ControlPlaneView, HostState, Member, Observed};
-use super::model::{self, Difference, Severity, bullets, observe};
+use super::model::{self, Difference, Repair, Severity, bullets, observe};
 use crate::cluster::previous_release;
 use crate::health::Outcome;
 use crate::machine::Machine;
@@ -40,8 +40,15 @@ impl StatusArgs {
         let (member, view) = tokio::join!(observe::member(&host, None), observe::cluster(&host));
         let member = member?;
         let hosts = [(member.name.clone(), HostState::Member(member.clone().into()))].into();
-        let differences =
+        let mut differences =
             model::compare(None, &Observed { hosts, cluster: Some(view.clone()), kubeconfig: None });
+        // Not part of the observation, which `wladm apply` polls: this asks every agent.
+        let is_own_api =
+            view.error.is_none() && differences.iter().all(|found| found.repair != Repair::Reject);
+        if member.control_plane && !member.settings.witness && is_own_api {
+            differences.extend(super::volume::differences(&host).await);
+        }
+
         let (faults, drift): (Vec<_>, Vec<_>) =
             differences.iter().partition(|one| one.severity == Severity::Fault);
         match self.output {

@@ -12,7 +12,8 @@ use super::settings::HostSettings;
 use super::supervisor::Supervisor;
 use super::{Binaries, runtime};
 use crate::cluster::record::{self, Cluster};
-use crate::config::{Component, ContainerdConfig};
+use crate::config::ContainerdConfig;
+use crate::files::below;
 use crate::format::Format;
 use crate::machine::{ETC, LOCAL_API, Machine, PKI};
 use crate::pki::keys::Keys;
@@ -164,12 +165,7 @@ impl Host {
 
     /// The directory in which the kubelet creates the volumes of the built-in StorageClasses.
     pub(crate) fn volume_directory(&self) -> PathBuf {
-        self.path(
-            self.cluster
-                .config
-                .extra_flag(Component::Kubelet, "local-volume-dir")
-                .unwrap_or(defaults::path::VOLUMES),
-        )
+        self.path(self.cluster.config.volume_directory())
     }
 
     /// The shared keys, which only a control plane has.
@@ -226,11 +222,6 @@ pub(crate) fn lock() -> Result<File> {
         Err(TryLockError::WouldBlock) => bail!("another wladm command is changing this host; wait for it"),
         Err(TryLockError::Error(error)) => Err(error).context(format!("cannot lock {LOCK}")),
     }
-}
-
-fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
-    let path = path.as_ref();
-    root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
 #[cfg(test)]

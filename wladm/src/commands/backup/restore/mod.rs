@@ -6,7 +6,6 @@ mod steps;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{ArgGroup, Args};
@@ -17,7 +16,7 @@ use crate::backups::archive::Archive;
 use crate::backups::encryption::Identities;
 use crate::backups::save::PartialArchive;
 use crate::backups::store_binary::{self, StoreBinary};
-use crate::backups::volumes::{self, Transfers, VolumeArgs};
+use crate::backups::volumes::VolumeArgs;
 use crate::commands::address::reconnect;
 use crate::commands::prompt;
 use crate::commands::setup::HostArgs;
@@ -30,6 +29,7 @@ use crate::progress::Progress;
 use crate::store::history::LocalHistory;
 use crate::suggestion::suggest;
 use crate::text::comma_separated;
+use crate::volume_move::restored;
 use journal::{Journal, Stage};
 use rivals::{Source, still_running};
 use steps::RestorePlan;
@@ -92,7 +92,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         // It is not encrypted.
         crate::files::remove(&plan.archive.path)?;
     }
-    report(&plan, &args.reader, !LocalHistory::of(&plan.host)?.lineage.replaced.is_empty());
+    report(&plan, &args.reader, !LocalHistory::of(&plan.host)?.lineage.replaced.is_empty()).await;
     Ok(())
 }
 
@@ -106,10 +106,7 @@ async fn restore_volumes(file: &Path, args: &RestoreArgs, mut progress: Progress
     let archive = args.reader.open(file).await?;
     ensure!(archive.manifest.has_volumes, "the archive has no volumes: it was written without --volumes");
     drop(progress);
-    let idle_timeout = Duration::from_secs(args.host.timeout.timeout);
-    let transfers = Transfers::listen(&host, host.connect().await?, idle_timeout).await?;
-    let selection = args.selection.clone();
-    crate::backups::blocking::detached(move || volumes::restore_all(transfers, &archive, &selection)).await
+    restored::restore_volumes(&host, archive, args.selection.clone(), args.host.timeout).await
 }
 
 async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) -> Result<RestorePlan> {
@@ -270,7 +267,11 @@ fn confirm(effect: &str, yes: bool) -> Result<()> {
     prompt::confirm(&format!("\nWarning: {effect}. "), &format!("{effect}: add --yes to go ahead"))
 }
 
-fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &SourceArgs, is_in_place: bool) {
+async fn report(
+    RestorePlan { host, archive, journal, .. }: &RestorePlan,
+    source: &SourceArgs,
+    is_in_place: bool,
+) {
     let own = &host.machine;
     println!("{} is the only control plane, with the state of {:.0}.", own.name, archive.manifest.created);
     crate::commands::kubeconfig::install_defaults(host);
@@ -302,8 +303,12 @@ fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &Sou
         }
         suggest!("To add control planes: wladm token create --control-plane");
     }
+
+    restored::report(host).await;
     if !archive.volumes.is_empty() {
-        println!("\nThe volumes are not restored yet. Once their nodes have joined, run:");
+        println!(
+            "\nVolumes keep their present data. To fill those that have none, run this once their nodes have joined:"
+        );
         suggest!("  wladm restore --volumes {}", source.arguments_for(&archive.path));
     }
 }

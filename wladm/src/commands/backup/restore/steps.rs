@@ -22,6 +22,7 @@ use crate::node::{Host, hardened, leaves, services};
 use crate::orders::order::{self, Order};
 use crate::progress::Progress;
 use crate::store::history::{LocalHistory, exchange};
+use crate::volume_move::restored;
 
 /// The bump of a snapshot whose revision is ahead of the clock.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
@@ -50,6 +51,9 @@ impl RestorePlan {
             .start(&[Component::Store, Component::Apiserver].map(|one| services::component(host, one)))?;
         progress.until("Recording the restore in the store", async || exchange::publish(host).await).await?;
         let client = setup::own_api_server(host, progress).await?;
+        progress
+            .until("Marking the volumes as unverified", async || restored::distrust(&client).await)
+            .await?;
         ensure_own_name(&client, host, &self.journal.former).await?;
         let heartbeat = heartbeat(&client, host).await?;
         progress
