@@ -21,8 +21,9 @@ use crate::node::leaves::{self, KUBELET_CLIENT};
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings, Problems};
 use crate::node::{self, Host, services};
+use crate::operation::{self, Scope};
 use crate::pki::keys::Keys;
-use crate::progress::Progress;
+use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::{files, network};
 
@@ -86,7 +87,9 @@ pub async fn run(mut args: JoinArgs) -> Result<()> {
             (host, Some(grant))
         }
     };
-    start(&mut host, grant, &mut progress).await.map_err(|error| setup::with_diagnosis(&host, &error))?;
+    start(&mut host, grant, args.host.timeout, &mut progress)
+        .await
+        .map_err(|error| setup::with_diagnosis(&host, &error))?;
     args.verify.run(&host, &mut progress, args.host.timeout).await?;
     // `wladm apply` may have begun what this run has completed.
     files::remove(Path::new(super::model::observe::INSTALLING))?;
@@ -210,7 +213,12 @@ async fn conflicts(client: &Client, host: &Host) -> Result<Problems> {
     Ok(problems)
 }
 
-async fn start(host: &mut Host, grant: Option<JoinGrant>, progress: &mut Progress) -> Result<()> {
+async fn start(
+    host: &mut Host,
+    grant: Option<JoinGrant>,
+    timeout: Timeout,
+    progress: &mut Progress,
+) -> Result<()> {
     progress.show("Creating certificates");
     match grant {
         Some(JoinGrant { keys: Some(keys), .. }) => {
@@ -232,6 +240,11 @@ async fn start(host: &mut Host, grant: Option<JoinGrant>, progress: &mut Progres
         }
         None => {}
     }
+
+    // Only now does the host have the credentials for the cluster's lock.
+    let _operation =
+        if host.machine.control_plane { Some(operation::lock(Scope::Cluster, timeout).await?) } else { None };
+
     // The host's own credentials also read the registries.
     let fetch = async || Cluster::fetch(&host.connect().await?).await;
     host.cluster = progress.until("Reading the cluster's configuration", fetch).await?;
