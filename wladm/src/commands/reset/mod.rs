@@ -80,14 +80,9 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
                 .await
                 .context("cannot leave the cluster; --force resets all the same")?;
         }
-        progress.show("Stopping the services");
-        supervisor.retain(|name| name == services::CONTAINERD)?;
         // On a witness, the files of pods can only be those of another cluster.
         own_pods = (!host.settings.witness).then(|| OwnPods::find(host));
-        let is_running = supervisor.observe()?.iter().any(|one| one.is_up);
-        if is_running || Containerd::of(host).is_none() && !host.settings.witness {
-            progress.step("Removing pods", runtime::remove_pods(host)).await?;
-        }
+        stop_node(host, args, &mut progress).await?;
         if let Some(pods) = &own_pods
             && let Err(error) = progress.until("Removing pods", async || pods.kill(host)).await
         {
@@ -141,6 +136,33 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
             "If the cluster still lists it, run on a control plane: wladm node remove {} --force",
             host.machine.name
         );
+    }
+    Ok(())
+}
+
+/// Removes the pods, and all services but containerd. Volumes stay, so their writers get their grace periods.
+async fn stop_node(host: &Host, args: &ResetArgs, progress: &mut Progress) -> Result<()> {
+    let supervisor = host.supervisor;
+    let has_runtime = || -> Result<bool> {
+        let is_running =
+            supervisor.observe()?.iter().any(|service| service.name == services::CONTAINERD && service.is_up);
+        Ok(is_running || Containerd::of(host).is_none() && !host.settings.witness)
+    };
+
+    if !args.force && has_runtime()? {
+        if host.machine.control_plane && !has_only_copy(host) {
+            // A restarted kubelet would register the Node that has just been deleted.
+            supervisor.retain(|name| name != Component::Kubelet.name())?;
+        }
+        if let Err(error) = runtime::stop_pods(host, args.timeout).await {
+            progress.note(&format!("Warning: {error:#}"));
+        }
+    }
+
+    progress.show("Stopping the services");
+    supervisor.retain(|name| name == services::CONTAINERD)?;
+    if has_runtime()? {
+        progress.step("Removing pods", runtime::remove_pods(host)).await?;
     }
     Ok(())
 }
