@@ -135,7 +135,7 @@ async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Vec<Finding>)>
 fn claim_key(claim: &str, namespace: Option<&str>) -> Result<Key> {
     let (named, name) = claim.split_once('/').unwrap_or((namespace.unwrap_or("default"), claim));
     let is_valid =
-        api::validation::dns_label(named).is_empty() && api::formats::dns_subdomain(name).is_empty();
+        api::validation::dns_label(named).is_empty() && api::validation::dns_subdomain(name).is_empty();
     ensure!(is_valid, "{claim:?} is not NAME or NAMESPACE/NAME");
     ensure!(namespace.is_none_or(|flag| flag == named), "{claim} contradicts --namespace");
     Ok(Key::new(named, name))
