@@ -128,7 +128,9 @@ async fn recreate_if_deleted(client: &Client, volume: &Volume) -> Result<()> {
 /// An admission webhook, whose pods may need the restore to finish first, must not fail it.
 fn tolerate(volume: &Volume, result: Result<()>) -> Result<()> {
     let is_rejection = |error: &anyhow::Error| {
-        matches!(error.downcast_ref().and_then(client::Error::code), Some(400 | 403 | 422 | 500))
+        matches!(error.downcast_ref().and_then(client::Error::code), Some(400 | 403 | 422))
+            // Kubernetes gives this no other reason than that of any internal error.
+            || error.to_string().contains("failed calling webhook")
     };
     match result {
         Err(error) if is_rejection(&error) => {
