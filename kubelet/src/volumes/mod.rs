@@ -326,6 +326,7 @@ impl VolumeManager {
         watcher.handle("CSIPlugin", csi.registry.clone());
 
         let provisioner = Arc::new(Provisioner {
+            questioned: Default::default(),
             client: start.client.clone(),
             node: key.clone(),
             directory: start.flags.local_volume_dir,

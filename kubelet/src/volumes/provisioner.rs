@@ -4,6 +4,7 @@
 //! Whoever has the node's credentials can write those, so an order alone erases no data: the PersistentVolume,
 //! which no node can change, must agree.
 
+use std::collections::HashSet;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -11,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{Client, Error, Key, Next, PatchKind};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use parking_lot::Mutex;
 use process::error_chain;
 use serde_json::json;
 use tracing::{info, warn};
@@ -28,6 +31,10 @@ const PREFIX: &str = "local.windlass.dev/";
 const NODE: &str = "local.windlass.dev/node";
 /// The mode of a directory whose creation is not finished.
 const UNFINISHED: u32 = 0;
+/// The binder's `status.reason` of a volume whose claim was gone before it was bound.
+const NEVER_BOUND: &str = "NeverBound";
+/// Less than a backup and a restore take.
+const MAX_RELEASE_AGE: SignedDuration = SignedDuration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Order {
@@ -40,6 +47,7 @@ enum Order {
     Delete,
     /// Deletes a shared volume. Its mount point comes from the PersistentVolume that confirms the order.
     DeleteShared(Option<PathBuf>),
+    DeleteSharedIfEmpty(PathBuf),
     /// For a claim that has left the node. Also what a `delete` becomes if no PersistentVolume confirms it.
     DeleteIfEmpty,
 }
@@ -51,6 +59,8 @@ pub(super) struct Provisioner {
     pub(super) directory: PathBuf,
     pub(super) users: Arc<VolumeUsers>,
     pub(super) sized: SizedVolumes,
+    /// The volumes whose order to delete was withdrawn, for the controller to repeat.
+    pub(super) questioned: Mutex<HashSet<String>>,
 }
 
 /// The names of the volumes with an order that has no response yet.
@@ -116,12 +126,32 @@ impl Provisioner {
         let Some((_, order)) = orders(&node).find(|(ordered, _)| *ordered == name) else {
             return Ok(Next::Wait);
         };
+        let respond = async |response: Option<String>| {
+            let annotations = json!({format!("{PREFIX}{name}"): response});
+            let metadata =
+                json!({"resourceVersion": node.metadata.resource_version, "annotations": annotations});
+            nodes.patch(&self.node, PatchKind::Merge, &json!({"metadata": metadata})).await
+        };
+
+        let deletes = matches!(order, Order::Delete | Order::DeleteShared(_));
+        let volume = if deletes { self.live_volume(&name).await? } else { None };
+        // An old order may be out of a backup, and have been called off since. Only a running controller repeats it,
+        // and a restore retains such volumes before it starts one.
+        let is_repeated = self.questioned.lock().remove(&name);
+        if !is_repeated && volume.as_ref().is_some_and(|volume| is_old_release(volume, Timestamp::now())) {
+            respond(None).await?;
+            self.questioned.lock().insert(name.clone());
+            return Ok(Next::Wait);
+        }
+
         let order = match order {
-            Order::Delete => confirm(self.live_volume(&name).await?.as_ref(), &self.node.name),
+            Order::Delete => confirm(volume.as_ref(), &self.node.name),
             Order::DeleteShared(_) => {
-                let volume = self.live_volume(&name).await?;
-                confirm(volume.as_ref(), &self.node.name)
-                    .map(|_| Order::DeleteShared(volume.as_ref().and_then(shared::mount_point)))
+                let mount_point = volume.as_ref().and_then(shared::mount_point);
+                confirm(volume.as_ref(), &self.node.name).map(|allowed| match (allowed, mount_point) {
+                    (Order::DeleteIfEmpty, Some(mount_point)) => Order::DeleteSharedIfEmpty(mount_point),
+                    (_, mount_point) => Order::DeleteShared(mount_point),
+                })
             }
             Order::DeleteIfEmpty => {
                 confirm_abandoned(self.live_volume(&name).await?.as_ref(), &self.node.name)
@@ -143,9 +173,7 @@ impl Provisioner {
             }
         }
         let response = done.unwrap_or_else(|error| format!("failed:{}", error_chain(&error)));
-        let annotations = json!({format!("{PREFIX}{name}"): response});
-        let metadata = json!({"resourceVersion": node.metadata.resource_version, "annotations": annotations});
-        nodes.patch(&self.node, PatchKind::Merge, &json!({"metadata": metadata})).await?;
+        respond(Some(response)).await?;
         Ok(Next::Wait)
     }
 
@@ -156,6 +184,12 @@ impl Provisioner {
             found => found,
         }
     }
+}
+
+fn is_old_release(volume: &PersistentVolume, now: Timestamp) -> bool {
+    let released = volume.status.as_ref().filter(|status| status.phase.as_deref() == Some("Released"));
+    let time = released.and_then(|status| status.last_phase_transition_time.as_ref());
+    time.is_some_and(|time| now.duration_since(time.0).abs() > MAX_RELEASE_AGE)
 }
 
 /// Growing imports a plain directory, so the live PersistentVolume must be a sized one.
@@ -189,6 +223,9 @@ fn confirm(volume: Option<&PersistentVolume>, node: &str) -> Result<Order, Strin
         "is not Released"
     } else if policy != Some("Delete") {
         "does not have the reclaim policy Delete"
+    } else if volume.status.as_ref().and_then(|status| status.reason.as_deref()) == Some(NEVER_BOUND) {
+        // No pod has written through this object, so any data is older, and was not released with it.
+        return Ok(Order::DeleteIfEmpty);
     } else {
         return Ok(Order::Delete);
     };
@@ -238,6 +275,15 @@ fn execute(
         Order::DeleteShared(Some(mount_point)) => {
             let _filesystem = shared::open(&mount_point)?;
             execute(Order::Delete, &mount_point, name, users, sized)
+        }
+        Order::DeleteSharedIfEmpty(mount_point) => {
+            let _filesystem = shared::open(&mount_point)?;
+            execute(Order::DeleteIfEmpty, &mount_point, name, users, sized)
+        }
+        Order::Delete | Order::DeleteIfEmpty
+            if parent.ancestors().any(|path| path.is_symlink() && !path.exists()) =>
+        {
+            Err(io::Error::other(format!("the disk of {} is missing", parent.display())))
         }
         Order::Grow(bytes) => sized.lock(&path)?.grow(bytes).map(|()| format!("grown:{bytes}")),
         Order::Delete => delete(&parent, name, users, sized).map(|()| "deleted".to_owned()),
@@ -393,6 +439,30 @@ mod tests {
             assert_eq!(confirm_abandoned(Some(&volume), "n1").is_ok(), expected, "{annotations}");
         }
         assert_eq!(confirm_abandoned(None, "n1"), Ok(Order::DeleteIfEmpty));
+    }
+
+    #[test]
+    fn a_missing_disk_is_not_a_deleted_volume() {
+        let (root, parent, users) = node();
+        std::os::unix::fs::symlink(root.path().join("unmounted"), &parent).unwrap();
+        for order in [Order::Delete, Order::DeleteIfEmpty] {
+            assert!(execute(order, &parent, NAME, &users).unwrap_err().to_string().ends_with("is missing"));
+        }
+    }
+
+    #[test]
+    fn a_release_that_is_old_or_without_a_binding_is_not_trusted() {
+        let released = Timestamp::UNIX_EPOCH;
+        let volume = json!({
+            "metadata": {"annotations": {NODE: "n1"}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+            "status": {"phase": "Released", "reason": NEVER_BOUND, "lastPhaseTransitionTime": released.to_string()},
+        });
+        let volume = serde_json::from_value(volume).unwrap();
+
+        assert_eq!(confirm(Some(&volume), "n1"), Ok(Order::DeleteIfEmpty));
+        let is_old = |seconds| is_old_release(&volume, released + SignedDuration::from_secs(seconds));
+        assert_eq!([1, 60, -60].map(is_old), [false, true, true]);
     }
 
     #[test]

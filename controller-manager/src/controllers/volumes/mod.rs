@@ -160,6 +160,7 @@ impl Binder {
         let mut status = volume.status.clone().unwrap_or_default();
         if status.phase.as_deref() != Some(phase) {
             status.phase = Some(phase.to_owned());
+            status.reason = reclaim::reason(&volume, phase).map(str::to_owned);
             status.message = failure.as_ref().map(|(_, message)| message.clone());
             status.last_phase_transition_time = Some(Timestamp::now().into());
             let updated = PersistentVolume { status: Some(status), ..PersistentVolume::clone(&volume) };

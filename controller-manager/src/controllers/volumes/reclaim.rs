@@ -24,11 +24,33 @@ pub(super) fn failure(volume: &PersistentVolume) -> Option<(&'static str, String
     }
 }
 
+/// The `status.reason` of a volume that enters `phase`. The kubelet erases no data for a built-in volume that was never
+/// bound, such as one that an administrator has recreated with the UID of a deleted claim.
+pub(super) fn reason(volume: &PersistentVolume, phase: &str) -> Option<&'static str> {
+    let before = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    let is_built_in = super::local::volume::node(volume).is_some();
+    (is_built_in && phase == "Released" && before != Some("Bound")).then_some("NeverBound")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_built_in_volume_that_is_released_without_a_binding_says_so() {
+        for (provisioner, before, phase, expected) in [
+            ("windlass.dev/local", "Pending", "Released", Some("NeverBound")),
+            ("windlass.dev/local", "Bound", "Released", None),
+            ("windlass.dev/local", "Released", "Available", None),
+            ("example.com/disks", "Pending", "Released", None),
+        ] {
+            let annotations = json!({PROVISIONED_BY: provisioner, "local.windlass.dev/node": "n1"});
+            let volume = json!({"metadata": {"annotations": annotations}, "status": {"phase": before}});
+            assert_eq!(reason(&serde_json::from_value(volume).unwrap(), phase), expected);
+        }
+    }
 
     #[test]
     fn a_policy_that_nobody_carries_out_is_a_failure() {
