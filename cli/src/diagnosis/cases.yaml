@@ -115,6 +115,13 @@ cases:
 - {name: missing volume, is: Broken MissingConfigMap, objects: [{id: Pod/p, spec: *mounting, status: *creating}, *node]}
 - {name: the volume has been created, is: Progressing Waiting, objects: [{id: Pod/p, spec: *mounting, status: *creating}, *node, *unmounted, {id: ConfigMap/m}]}
 - {name: the event stands in for a forbidden volume, is: Broken MountFailed, forbidden: [ConfigMap], objects: [{id: Pod/p, spec: *mounting, status: *creating}, *node, *unmounted]}
+- name: a local volume is not on its node
+  is: Broken VolumeDataMissing
+  objects:
+  - {id: Pod/p, spec: {nodeName: n1, containers: [{name: c}], volumes: [{name: v, persistentVolumeClaim: {claimName: d}}]}, status: *creating}
+  - *node
+  - {id: PersistentVolumeClaim/d, metadata: {annotations: {volume.kubernetes.io/storage-provisioner: windlass.dev/local}}, spec: {volumeName: pvc-1}, status: {phase: Bound}}
+  - {about: Pod/p, type: Warning, reason: FailedMount, lastTimestamp: 5 ago, message: 'MountVolume.SetUp failed for volume "v" : path "/v/pvc-1" does not exist'}
 - name: sandbox
   is: Broken SandboxFailed
   objects: [{id: Pod/p, spec: *spec, status: *creating}, *node, {about: Pod/p, reason: FailedCreatePodSandBox, lastTimestamp: 5 ago}]

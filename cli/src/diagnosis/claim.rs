@@ -61,6 +61,23 @@ pub(super) fn pod_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     }))
 }
 
+/// Whether the `message` of a failed mount is about a volume of the built-in provisioner that the node does not have.
+pub(super) fn lacks_local_data(facts: &Facts, pod: &Value, message: &str) -> bool {
+    let is_named = |name: &str| match facts.get("PersistentVolumeClaim", pod.namespace(), name) {
+        Fetched::Found(claim) => {
+            claim.annotation("volume.kubernetes.io/storage-provisioner") == "windlass.dev/local"
+                && claim.has("spec.volumeName")
+                && message.contains(claim.text("spec.volumeName"))
+        }
+        Fetched::Missing | Fetched::Unread => false,
+    };
+
+    let claims =
+        pod.items("spec.volumes").iter().map(|volume| volume.text("persistentVolumeClaim.claimName"));
+    ["does not exist", "No such file"].iter().any(|words| message.contains(words))
+        && claims.filter(|name| !name.is_empty()).any(is_named)
+}
+
 fn named_volume(facts: &Facts, claim: &Value, volume: &str) -> Cause {
     if facts.is_missing("PersistentVolume", "", volume) {
         let message = format!("PersistentVolume {volume:?} does not exist");

@@ -180,6 +180,12 @@ fn setup_failure(facts: &Facts, pod: &Value, has_references: bool) -> Option<Cau
             Cause::new(pod, "SandboxFailed", "the pod's sandbox cannot be created")
                 .remedy("Check the network plugin and the container runtime on the pod's node.")
         }
+        _ if super::claim::lacks_local_data(facts, pod, event.text("message")) => {
+            Cause::new(pod, "VolumeDataMissing", "a volume's data is not on the pod's node").remedy(
+                "Do not delete the claim: another node may have the data. Run `wladm volume list` as root on a control \
+                 plane, which asks the nodes and says how to continue.",
+            )
+        }
         _ => Cause::new(pod, "MountFailed", "a volume cannot be mounted")
             .remedy("Correct the volume, or check its driver on the pod's node."),
     };
