@@ -11,7 +11,7 @@ use crate::cluster::eviction::budgets::Pace;
 use crate::node::Host;
 use crate::progress::Timeout;
 use crate::volume_move::inventory::{self, Inventory, is_transient, loses_claim};
-use crate::volume_move::mover::Mover;
+use crate::volume_move::mover::{Mover, check_evictions};
 
 /// Cordons a Ready node, moves its volumes if asked to, and evicts its pods.
 pub(super) async fn run(
@@ -76,22 +76,25 @@ async fn prepare(
     timeout: Timeout,
 ) -> Result<Option<Mover>> {
     let list = async || pods_to_move(client, node).await;
-    if !with_volumes && list().await?.is_empty() {
+    if !with_volumes {
+        eviction::check(client, list, Pace::InTurn, timeout).await?;
+        check_evictions(host, client, node, &list().await?, timeout).await?;
         return Ok(None);
     }
 
+    // Ending an interrupted move may bring back pods that a budget needs.
     let mover = Mover::open(host, client, timeout).await?;
     eviction::check(client, list, Pace::InTurn, timeout).await?;
 
     let inventory = Inventory::read(client).await?;
     let mut volumes = Vec::new();
-    for volume in inventory.volumes.iter().filter(|volume| with_volumes && volume.node() == Some(node)) {
+    for volume in inventory.volumes.iter().filter(|volume| volume.node() == Some(node)) {
         if !loses_claim(client, volume).await? {
             volumes.push(volume.clone());
         }
     }
     mover.check_drain(&inventory, node, &list().await?, &volumes).await?;
-    Ok(with_volumes.then_some(mover))
+    Ok(Some(mover))
 }
 
 async fn set_cordon(client: &Client, node: &Node, is_cordoned: bool) -> Result<()> {

@@ -6,27 +6,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, Object};
-use futures_util::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::coordinator::{self, Cluster};
-use super::inventory::{Inventory, is_transient, pods_on, uses_any};
+use super::inventory::{Inventory, is_transient, pods_on, unfinished_move, uses_any};
 use super::journal::{Journal, Phase};
 use super::live::Live;
-use super::placement::{self, Group, Trials};
+use super::placement::{self, Rehearsal, Trials};
 use super::protocol::{Operation, Request, Usage, call};
-use super::workload::{Workload, controller_of, still_wanted};
+use super::workload::{controller_of, owner, still_wanted};
 use crate::backups::space;
 use crate::backups::volumes::volume::Volume;
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
-use crate::cluster::eviction::budgets::{self, Pace};
 use crate::cluster::{self, eviction};
 use crate::node::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
 
 const LOCK: &str = "/run/windlass/volume-move.lock";
-const MAX_PARALLEL_TRIALS: usize = 8;
 /// An operator that has created no pod after so long is taken not to want one.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 const UNFINISHED: &str = "the move is unfinished, and the agent keeps trying. If a node is lost for good, run \
@@ -52,6 +49,26 @@ pub(super) async fn is_attended(host: &Host, client: &Client, journal: &Journal)
     Ok(journal.coordinator != host.machine.name
         && is_control_plane
         && node.as_ref().is_some_and(cluster::is_ready))
+}
+
+/// Checks a drain that moves no volume. It needs no [`Mover`], whose port a volume backup may hold.
+pub(crate) async fn check_evictions(
+    host: &Host,
+    client: &Client,
+    source: &str,
+    pods: &[Pod],
+    timeout: Timeout,
+) -> Result<()> {
+    if !pods.iter().any(eviction::is_healthy) {
+        return Ok(());
+    }
+
+    let acquire = async || match unfinished_move(client, None).await? {
+        Some(unfinished) => bail!("{unfinished}: {UNFINISHED}"),
+        None => lock(),
+    };
+    let _lock = Progress::new(timeout).until("Checking for a volume move", acquire).await?;
+    Rehearsal { host, client, source, timeout }.check_pods(&Inventory::read(client).await?, pods, &[]).await
 }
 
 impl Mover {
@@ -161,42 +178,9 @@ impl Mover {
             }
         }
 
-        // One pod speaks for the replicas of its controller, unless it has volumes of its own.
-        let mut replicas: BTreeMap<_, Vec<&Pod>> = BTreeMap::new();
-        for pod in pods.iter().filter(|pod| eviction::is_healthy(pod) && !uses_any(pod, &moving)) {
-            let own = uses_any(pod, &inventory.volumes).then(|| pod.name());
-            replicas.entry((owner(pod), own)).or_default().push(pod);
-        }
-        let choices = self.with_trials(source, async |trials| {
-            let searches = replicas.values().map(|alike| async move {
-                let group = Group {
-                    source,
-                    workloads: vec![Workload::of_pod(alike[0])],
-                    volumes: &[],
-                    leaving: pods,
-                };
-                group.choose(trials, inventory).await
-            });
-            stream::iter(searches).buffered(MAX_PARALLEL_TRIALS).try_collect::<Vec<_>>().await
-        });
-
-        let mut waiting = Vec::new();
-        for (choice, alike) in choices.await?.iter().zip(replicas.values()) {
-            let key = alike[0].key();
-            // Nothing would keep the replacement off a node that lacks the image.
-            ensure!(
-                choice.missing_images.is_empty(),
-                "the pod {key} might not start again{}",
-                choice.reasons()
-            );
-            if choice.node.is_none() {
-                let warning = format!("Warning: no other node can run the pod {key} now{}", choice.reasons());
-                self.live.progress.lock().await.note(&warning);
-                waiting.extend(alike.iter().copied().cloned());
-            }
-        }
-        budgets::wait(&self.live.client, async || Ok(waiting.clone()), Pace::Together, self.live.timeout)
-            .await
+        let Live { client, transfers, timeout, .. } = &self.live;
+        let rehearsal = Rehearsal { host: &transfers.host, client, source, timeout: *timeout };
+        rehearsal.check_pods(inventory, pods, &moving).await
     }
 
     /// Checks the source, and finds a target, which pulls the images. Stops nothing.
@@ -227,7 +211,8 @@ impl Mover {
             total.largest_file = total.largest_file.max(if has_pods { usage.largest_file } else { 0 });
         }
 
-        let journal = self.empty_journal(source);
+        let rehearsal = Rehearsal { host: &transfers.host, client, source, timeout: self.live.timeout };
+        let journal = rehearsal.empty_journal();
         let has_space = async |target: &str| {
             for volume in &volumes {
                 let path = journal.directory.join(volume.name());
@@ -239,39 +224,8 @@ impl Mover {
         let search = async |trials: &Trials<'_>| {
             placement::target(client, trials, inventory, &volumes, to, has_space).await
         };
-        let target = self.with_trials(source, search).await?;
+        let target = rehearsal.with_trials(search).await?;
         Ok((Journal { target, volumes, ..journal }, total))
-    }
-
-    /// Records a move of nothing meanwhile. If this command dies, an agent of any release ends that, and so removes the
-    /// stand-in pods.
-    async fn with_trials<T>(
-        &self,
-        source: &str,
-        work: impl AsyncFnOnce(&Trials<'_>) -> Result<T>,
-    ) -> Result<T> {
-        let Live { client, timeout, .. } = &self.live;
-        self.live.show("Asking the scheduler, and pulling images").await;
-        let mut journal = self.empty_journal(source);
-        journal.save(client).await?;
-
-        let outcome = Trials::run(client, *timeout, async |trials| work(trials).await).await;
-        let deleted = journal.delete(client).await;
-        outcome.and_then(|value| deleted.map(|()| value))
-    }
-
-    fn empty_journal(&self, source: &str) -> Journal {
-        let host = &self.live.transfers.host;
-        Journal {
-            id: rand::random(),
-            coordinator: host.machine.name.clone(),
-            source: source.to_owned(),
-            target: source.to_owned(),
-            directory: host.volume_directory(),
-            volumes: Vec::new(),
-            phase: Phase::Copying,
-            resource_version: None,
-        }
     }
 
     /// Waits for the replacements of the `stopped` pods that were healthy, as far as their controllers still want them.
@@ -324,9 +278,4 @@ impl Mover {
             None => Ok(()),
         }
     }
-}
-
-/// The UID of the pod's controller.
-fn owner(pod: &Pod) -> Option<&str> {
-    pod.controller().map(|owner| owner.uid.as_str())
 }

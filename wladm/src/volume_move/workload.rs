@@ -112,6 +112,11 @@ impl Workload {
     }
 }
 
+/// The UID of the pod's controller.
+pub(super) fn owner(pod: &Pod) -> Option<&str> {
+    pod.controller().map(|owner| owner.uid.as_str())
+}
+
 /// Where to read a pod's controller, if that is of a built-in kind.
 pub(super) fn controller_of(pod: &Pod) -> Option<Target> {
     let owner =

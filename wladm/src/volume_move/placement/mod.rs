@@ -2,6 +2,7 @@
 //! and that node's kubelet pulls its images.
 
 mod peers;
+mod rehearsal;
 mod stand_in;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use client::{Client, Object};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 use self::peers::{Avoided, Peers, Strength};
+pub(super) use self::rehearsal::Rehearsal;
 use self::stand_in::{StandIn, Verdict};
 pub(super) use self::trials::Trials;
 use super::inventory::{Inventory, is_accessible, uses};

@@ -1,0 +1,107 @@
+//! Runs stand-in pods before a move or a drain has begun.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use client::{Client, Object};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::super::inventory::{Inventory, uses_any};
+use super::super::journal::{Journal, Phase};
+use super::super::workload::{Workload, owner};
+use super::{Group, Trials};
+use crate::backups::volumes::volume::Volume;
+use crate::cluster::eviction;
+use crate::cluster::eviction::budgets::{self, Pace};
+use crate::node::Host;
+use crate::progress::{Progress, Timeout};
+
+const MAX_PARALLEL_TRIALS: usize = 8;
+
+/// The checks of workloads that are to leave `source`. The caller holds this host's lock for moves.
+pub(in super::super) struct Rehearsal<'a> {
+    pub host: &'a Host,
+    pub client: &'a Client,
+    pub source: &'a str,
+    pub timeout: Timeout,
+}
+
+impl Rehearsal<'_> {
+    /// Checks the images and budgets of those `pods` that use no `moving` volume, and warns of any that fits nowhere.
+    pub(in super::super) async fn check_pods(
+        &self,
+        inventory: &Inventory,
+        pods: &[Pod],
+        moving: &[Volume],
+    ) -> Result<()> {
+        let Self { client, source, timeout, .. } = *self;
+
+        // One pod speaks for the replicas of its controller, unless it has volumes of its own.
+        let mut replicas: BTreeMap<_, Vec<&Pod>> = BTreeMap::new();
+        for pod in pods.iter().filter(|pod| eviction::is_healthy(pod) && !uses_any(pod, moving)) {
+            let own = uses_any(pod, &inventory.volumes).then(|| pod.name());
+            replicas.entry((owner(pod), own)).or_default().push(pod);
+        }
+        let choices = self.with_trials(async |trials| {
+            let searches = replicas.values().map(|alike| async move {
+                let group = Group {
+                    source,
+                    workloads: vec![Workload::of_pod(alike[0])],
+                    volumes: &[],
+                    leaving: pods,
+                };
+                group.choose(trials, inventory).await
+            });
+            stream::iter(searches).buffered(MAX_PARALLEL_TRIALS).try_collect::<Vec<_>>().await
+        });
+
+        let mut waiting = Vec::new();
+        for (choice, alike) in choices.await?.iter().zip(replicas.values()) {
+            let key = alike[0].key();
+            // Nothing would keep the replacement off a node that lacks the image.
+            ensure!(
+                choice.missing_images.is_empty(),
+                "the pod {key} might not start again{}",
+                choice.reasons()
+            );
+            if choice.node.is_none() {
+                let warning = format!("Warning: no other node can run the pod {key} now{}", choice.reasons());
+                Progress::new(timeout).note(&warning);
+                waiting.extend(alike.iter().copied().cloned());
+            }
+        }
+        budgets::wait(client, async || Ok(waiting.clone()), Pace::Together, timeout).await
+    }
+
+    /// Records a move of nothing meanwhile. If this command dies, an agent of any release ends that, and so removes the
+    /// stand-in pods.
+    pub(in super::super) async fn with_trials<T>(
+        &self,
+        work: impl AsyncFnOnce(&Trials<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let Self { client, timeout, .. } = *self;
+        let mut progress = Progress::new(timeout);
+        progress.show("Asking the scheduler, and pulling images");
+        let mut journal = self.empty_journal();
+        journal.save(client).await?;
+
+        let outcome = Trials::run(client, timeout, async |trials| work(trials).await).await;
+        let deleted = journal.delete(client).await;
+        outcome.and_then(|value| deleted.map(|()| value))
+    }
+
+    pub(in super::super) fn empty_journal(&self) -> Journal {
+        let Self { host, source, .. } = *self;
+        Journal {
+            id: rand::random(),
+            coordinator: host.machine.name.clone(),
+            source: source.to_owned(),
+            target: source.to_owned(),
+            directory: host.volume_directory(),
+            volumes: Vec::new(),
+            phase: Phase::Copying,
+            resource_version: None,
+        }
+    }
+}
