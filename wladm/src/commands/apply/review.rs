@@ -58,7 +58,9 @@ pub(super) async fn check_values(
 ) -> Result<()> {
     let view = observed.cluster.as_ref();
     let nodes = view.iter().flat_map(|view| view.nodes.keys());
-    let names = BTreeSet::from_iter(file.hosts.iter().map(|host| &host.name).chain(nodes));
+    let mut names = BTreeSet::from_iter(file.hosts.iter().map(|host| &host.name).chain(nodes));
+    names.retain(|name| file.host(name).is_none_or(|host| host.state == State::Present));
+
     let concerns = |step: &Step<'_>, host: &HostSpec| match step.change {
         Change::Configure(_) | Change::MoveIngress => true,
         Change::Init | Change::Join | Change::Rejoin | Change::Promote => step.host.name == host.name,
@@ -86,7 +88,7 @@ pub(super) async fn check_values(
     };
     let concerned =
         reachable(file, observed).filter(|host| plan.steps.iter().any(|step| concerns(step, host)));
-    let mut all = in_parallel(concerned.map(|host| examine(host))).await?;
+    let mut all = in_parallel(concerned.map(examine)).await?;
     all.sort_by(|a, b| a.0.cmp(&b.0));
 
     let mut problems = Vec::new();
@@ -113,7 +115,7 @@ pub(super) async fn ensure_first_run(
     };
 
     let mut doubts = first_run::doubts(file, observed);
-    doubts.extend(in_parallel(reachable(file, observed).map(|host| search(host))).await?.concat());
+    doubts.extend(in_parallel(reachable(file, observed).map(search)).await?.concat());
     ensure!(
         doubts.is_empty(),
         "a cluster may exist already, so none was created:{}\nIf it runs, list one of its control planes as present. If \

@@ -60,8 +60,12 @@ pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()>
         let data = DataDirectory::of(&before);
         let aside = aside_name();
         data.set_aside(&aside)?;
+        let kept = data.path.join(aside);
         if !control_plane && !is_fenced {
-            reset::remove(&data.path.join(aside))?;
+            reset::remove(&kept)?;
+        } else if let Some(keys) = before.keys().ok().filter(|_| kept.exists()) {
+            // The cluster may no longer have the key that decrypts its Secrets.
+            keys.write(&kept.join("pki"))?;
         }
 
         for directory in [PKI, store_user::DIRECTORY, ingress::CONTROLLER.directory] {

@@ -12,7 +12,7 @@ use super::sequence::{self, Phase, Summary, Target};
 use crate::cluster::{record, witness};
 use crate::commands::model::observed::{ClusterView, Observed};
 use crate::commands::model::{self, bullets, health, observe};
-use crate::node::Host;
+use crate::node::{Host, release};
 use crate::operation::Holder;
 use crate::orders::action::Action;
 use crate::orders::order::{self, Order, State};
@@ -33,6 +33,8 @@ pub(super) struct Coordinator {
     pub targets: Vec<Target>,
     /// The targets that are up and run this release, and so know all actions.
     pub current: Vec<Target>,
+    /// A store member that runs a later release than this wladm.
+    pub later: Option<String>,
     timeout: Timeout,
     progress: Progress,
 }
@@ -71,7 +73,14 @@ impl Coordinator {
             target.name == own || report.is_some_and(|report| report.release == env!("CARGO_PKG_VERSION"))
         };
         let current = targets.iter().filter(is_current).cloned().collect();
-        Ok(Self { host, targets, current, timeout, progress: Progress::new(timeout) })
+        let is_later = |name: &&str| {
+            let report = view.witness_reports.get(*name).or_else(|| view.nodes.get(*name)?.report.as_ref());
+            report.is_some_and(|report| {
+                release::version(&report.release) > release::version(env!("CARGO_PKG_VERSION"))
+            })
+        };
+        let later = control_planes.iter().copied().find(is_later).map(str::to_owned);
+        Ok(Self { host, targets, current, later, timeout, progress: Progress::new(timeout) })
     }
 
     /// Has each host perform `prepare` and then `change`.

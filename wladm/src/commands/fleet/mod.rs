@@ -12,7 +12,7 @@ mod sequence;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +76,12 @@ pub(crate) async fn upgrade(
         "this host runs a release whose agents take no orders. Upgrade once with `wladm apply`, or with `wladm upgrade` \
          on each host, control planes first"
     );
+    if let Some(name) = coordinator.later.as_ref().filter(|_| directories.is_empty()) {
+        bail!(
+            "{name} runs a later release than this wladm: run `wladm upgrade --all` of that release on {name}"
+        );
+    }
+
     let sources = Source::read_all(directories)?;
     let releases = Vec::from_iter(sources.iter().map(|source| source.manifest.clone()));
     let server = SocketAddr::new(coordinator.host.machine.address, transfer::PORT);
