@@ -151,8 +151,10 @@ impl<'a> Run<'a> {
         });
         fs::write(&kubeconfig, config.to_string())?;
         let script = format!("ctl() {{ \"$CTL\" \"$@\"; }}\nctl {line}");
-        let mut command = Command::new("timeout");
-        command.args([COMMAND_TIMEOUT, "sh", "-c", &script]).current_dir(self.directory(side));
+        // `kubectl edit` sets up the controlling terminal, for which the kernel stops a background process.
+        let mut command = Command::new("setsid");
+        command.args(["--wait", "timeout", COMMAND_TIMEOUT, "sh", "-c", &script]);
+        command.current_dir(self.directory(side));
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("TZ", "UTC");
         // A discovery cache lasts for one file, so that no file depends on those before it.
         command.env("HOME", self.root.join(format!("home-{}-{side}", self.namespace)));
