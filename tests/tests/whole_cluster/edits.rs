@@ -46,6 +46,12 @@ fn two_control_planes_and_a_witness_survive_the_loss_of_one() -> Result<()> {
 }
 
 fn start_over(site: &mut Site) -> Result<()> {
+    site.lab().wladm("node stop worker1")?;
+    rejected(site.apply("--yes"), &["--new-cluster"])?;
+    rejected(site.apply("--yes --new-cluster"), &["worker1, so it is skipped"])?;
+    site.lab().wladm("node start worker1")?;
+    site.start_sshd("worker1")?;
+
     site.shell("worker1", "ip route add 10.244.9.0/24 dev eth0")?;
     rejected(site.apply("--yes"), &["overlaps 10.244.9.0/24"])?;
     site.file["config"]["podRanges"] = json!(["10.245.0.0/16"]);
