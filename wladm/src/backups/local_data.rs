@@ -2,7 +2,7 @@
 //!
 //! A snapshot of the running member would lack the end of its log, which may hold acknowledged writes.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -55,7 +55,7 @@ fn copy_files(data: &DataDirectory, copy: &Path) -> Result<()> {
 
 fn remove(copy: &Path) -> Result<()> {
     if copy.exists() {
-        fs::remove_dir_all(copy).with_context(|| format!("cannot remove {}", copy.display()))?;
+        process::remove_tree(copy).with_context(|| format!("cannot remove {}", copy.display()))?;
     }
     Ok(())
 }
