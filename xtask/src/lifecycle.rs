@@ -33,7 +33,7 @@ pub(crate) struct LifecycleArgs {
     #[arg(long, value_name = "FILE")]
     driver: Option<PathBuf>,
     /// The lab's subnet. Runs with different subnets can share a machine.
-    #[arg(long, value_name = "A.B.C.0/24", default_value = "10.230.3.0/24")]
+    #[arg(long, value_name = "A.B.C.0/24", default_value = "10.230.4.0/24")]
     subnet: String,
 }
 
