@@ -16,6 +16,7 @@ pub(crate) mod revocations;
 pub mod shared_keys;
 mod storage_class;
 pub mod token;
+pub(crate) mod watch;
 pub(crate) mod witness;
 
 use anyhow::{Context, Result, bail, ensure};

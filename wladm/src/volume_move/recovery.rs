@@ -39,7 +39,7 @@ pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
 async fn verify(client: Client, current: HostWatch) -> Result<()> {
     let options = ListOptions { labels: UNVERIFIED.to_owned(), ..ListOptions::default() };
     let volumes = Target::of::<PersistentVolume>();
-    client.watch(&volumes, &options).await?.next().await.transpose()?;
+    crate::cluster::watch::next_change(&mut client.watch(&volumes, &options).await?).await?;
 
     while !client.list(&volumes, &options).await?.items.is_empty() {
         let host = current.borrow().clone();

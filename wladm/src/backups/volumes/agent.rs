@@ -5,7 +5,6 @@ use std::sync::Mutex;
 
 use anyhow::{Result, anyhow};
 use client::{Client, ListOptions, Target};
-use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use process::Drain;
 use tokio::sync::Semaphore;
@@ -19,6 +18,7 @@ use super::transfer::{self, Connection, INVITATION, MOVE_INVITATION, Request, re
 use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
 use crate::backups::blocking::detached;
+use crate::cluster::watch::next_change;
 use crate::node::Host;
 use crate::task::{HostWatch, spawn_restarting};
 
@@ -52,7 +52,7 @@ async fn watch(client: Client, current: HostWatch, serve_move: Serve, publish: S
         client.watch(&Target::of::<Node>(), &ListOptions { fields, ..ListOptions::default() }).await?;
     let mut protocols =
         [(INVITATION, serve as Serve, String::new()), (MOVE_INVITATION, serve_move, String::new())];
-    while let Some(event) = events.next().await.transpose()? {
+    while let Some(event) = next_change(&mut events).await? {
         let node: Node = client::decode(&event.object)?;
         publish.send_replace(node.clone());
 
