@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -100,6 +100,13 @@ choices! {
     }
 }
 
+impl Operation {
+    /// Whether the operation runs wladm, and so can be disturbed.
+    fn has_command(self) -> bool {
+        !matches!(self, Self::AddDatabase | Self::Outage)
+    }
+}
+
 /// An operation and its disturbance, written as `Drain` or `Drain+Kill`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -123,7 +130,9 @@ impl FromStr for Step {
     fn from_str(text: &str) -> Result<Self> {
         Ok(match text.split_once('+') {
             Some((operation, disturbance)) => {
-                Self { operation: operation.parse()?, disturbance: Some(disturbance.parse()?) }
+                let operation: Operation = operation.parse()?;
+                ensure!(operation.has_command(), "{operation:?} has no command to disturb");
+                Self { operation, disturbance: Some(disturbance.parse()?) }
             }
             None => Self { operation: text.parse()?, disturbance: None },
         })
@@ -151,7 +160,8 @@ impl Coverage {
         let candidates = Vec::from_iter(possible.iter().filter(|operation| rank(operation) == best));
 
         let operation = **candidates.choose(random)?;
-        let disturbance = Disturbance::ALL.choose(random).copied().filter(|_| random.random());
+        let disturbance =
+            Disturbance::ALL.choose(random).copied().filter(|_| random.random() && operation.has_command());
         Some(Step { operation, disturbance })
     }
 }
@@ -198,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_misspelt_step_is_an_error() {
-        for text in ["", "drain", "Drain+", "Drain+Kill+Kill", "Kill"] {
+        for text in ["", "drain", "Drain+", "Drain+Kill+Kill", "Kill", "Outage+Kill"] {
             assert!(text.parse::<Step>().is_err(), "{text}");
         }
     }

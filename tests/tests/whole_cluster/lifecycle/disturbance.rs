@@ -75,16 +75,16 @@ impl Admin<'_> {
 
     /// Starts the command, and lets it get to a drawn line of its progress, after the plan if it prints one.
     fn run_partly(&mut self, command: &Invocation) -> Result<Process> {
-        let lines = self.random.random_range(1..=6);
+        let lines = self.random.random_range(1..=if command.host.is_some() { 8 } else { 16 });
         let delay = Duration::from_millis(self.random.random_range(0..300));
 
         let mut process = self.hosts.spawn(command)?;
         process.wait_for(|output| {
             let progress = match command.host {
                 Some(_) => output,
-                None => output.split_once("Plan for").unwrap_or_default().1,
+                None => output.split_once("\n[1/").unwrap_or_default().1,
             };
-            progress.lines().filter(|line| !line.starts_with(' ')).count() >= lines
+            progress.lines().count() >= lines
         })?;
         std::thread::sleep(delay);
         Ok(process)
