@@ -77,10 +77,7 @@ pub(super) async fn stay_fenced(host: &Host, fence: &Fence) -> Result<()> {
 async fn run(mut current: HostWatch, restrict: watch::Sender<Restriction>, agent: Drain) -> Result<()> {
     loop {
         let host = current.borrow_and_update().clone();
-        let mut local = LocalHistory::of(&host).unwrap_or_else(|error| {
-            warn!("rewriting the host's history from the store: {error:#}");
-            LocalHistory::default()
-        });
+        let mut local = LocalHistory::of(&host);
         let Some(survey) = exchange::survey(&host, &local).await else {
             // A member that has lost its data needs the other API servers.
             set(&restrict, Restriction::Surveyed { rivals: Vec::new(), yields_virtual_ip: false });

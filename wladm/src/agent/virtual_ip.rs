@@ -45,7 +45,7 @@ pub(super) async fn run(mut current: HostWatch) -> Result<()> {
     let (holds, held) = watch::channel(false);
     let is_moved = |host: &Host| host.cluster.config.virtual_ip != Some(address);
     let compete = async {
-        if host.cluster.control_planes.len() == 1 && LocalHistory::of(&host)?.lineage.fresh_start.is_some() {
+        if host.cluster.control_planes.len() == 1 && LocalHistory::of(&host).lineage.fresh_start.is_some() {
             wait_until_free(address).await;
         }
         run_election(&client, &host.machine.name, holds).await

@@ -13,6 +13,7 @@ use jiff::tz::TimeZone;
 use super::archive;
 use crate::files;
 use crate::node::Host;
+use crate::node::journal::JournalFile;
 use crate::pki::keys::Keys;
 use crate::store::history::LocalHistory;
 
@@ -45,7 +46,7 @@ impl Name {
         Ok(Self {
             created,
             cluster: config.name.clone(),
-            node: writer(host)?,
+            node: writer(host),
             reason: reason.replace(|one: char| !one.is_ascii_alphanumeric(), "-"),
             cluster_id: if config.backup.recipients.is_empty() {
                 None
@@ -108,7 +109,7 @@ pub(crate) fn archives(directory: &Path) -> Result<Vec<String>> {
 pub(crate) fn scheduled(host: &Host) -> Result<Vec<Name>> {
     // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
     let own = cluster_id(&host.keys()?);
-    let writer = writer(host)?;
+    let writer = writer(host);
     let is_own = |name: &Name| {
         let from_manifest = || Some(cluster_id(&archive::manifest(&name.path(host)).ok()?.keys));
         name.cluster == host.cluster.config.name
@@ -149,10 +150,13 @@ pub(crate) fn prune(host: &Host, verified: &Name, keep: usize) -> Result<()> {
 
 /// The NODE of an archive's name. A rehearsal has the real cluster's keys and bucket, and perhaps its node's name, so a
 /// restore on a fresh host starts a new series. Neither side then prunes or displaces the other's archives.
-fn writer(host: &Host) -> Result<String> {
+fn writer(host: &Host) -> String {
     let name = &host.machine.name;
-    let fresh_start = LocalHistory::of(host)?.lineage.fresh_start;
-    Ok(fresh_start.map_or_else(|| name.clone(), |time| format!("{name}-restored-{:x}", time.as_second())))
+    match LocalHistory::find(host).map(|local| local?.lineage.fresh_start) {
+        Ok(None) => name.clone(),
+        Ok(Some(time)) => format!("{name}-restored-{:x}", time.as_second()),
+        Err(_) => format!("{name}-unknown-history"),
+    }
 }
 
 /// Distinguishes clusters of the same name.

@@ -277,6 +277,8 @@ fn a_rehearsal_prunes_neither_the_real_clusters_archives_nor_unreadable_ones() {
     fs::write(&unreadable, "windlass-backup 99\n").unwrap();
 
     prune(&host, &new).unwrap();
+    fs::write(host.path(LocalHistory::PATH), "{").unwrap();
+    prune(&host, &plant(&host, 6, SCHEDULED)).unwrap();
     assert_eq!([real, unreadable, old, new].map(|path| path.exists()), [true, true, false, true]);
 }
 

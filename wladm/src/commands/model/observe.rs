@@ -116,8 +116,7 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
 /// Observes the cluster from this host.
 pub(crate) async fn cluster(host: &Host) -> ClusterView {
     let read = async { tokio::time::timeout(READ_TIMEOUT, read_api(host)).await.context("no response")? };
-    // The agent rewrites a damaged file, and the stores say the same.
-    let local = LocalHistory::of(host).unwrap_or_default();
+    let local = LocalHistory::of(host);
     // At once, since each of them may wait for a timeout.
     let (read, mut planes, problems, survey) =
         tokio::join!(read, control_planes(host), store::problems(host), exchange::survey(host, &local));

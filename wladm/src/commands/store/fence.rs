@@ -20,7 +20,7 @@ pub(super) async fn fence(host: &Host, yes: bool) -> Result<()> {
         let effect = format!("this stops the store member and the API server of {name}, also after a boot");
         prompt::confirm(&format!("Warning: {effect}. "), &format!("{effect}: add --yes to go ahead"))?;
     }
-    let rivals = rivals(host, &LocalHistory::of(host)?).await;
+    let rivals = rivals(host, &LocalHistory::of(host)).await;
 
     let fence = Fence::find(host)?.unwrap_or(Fence { since: Timestamp::now(), successor: None });
     fence.begin(host)?;
@@ -58,7 +58,7 @@ pub(super) async fn unfence(host: &Host, mut progress: Progress) -> Result<()> {
 
     // Otherwise the agent would fence the member again.
     crate::agent::certs::repair(host)?;
-    let mut local = LocalHistory::of(host)?;
+    let mut local = LocalHistory::of(host);
     let rivals = rivals(host, &local).await;
     let successor = fence.and_then(|fence| fence.successor).map(|successor| successor.history);
     rivals.iter().map(|rival| rival.history).chain(successor).for_each(|history| local.overrule(history));

@@ -22,7 +22,7 @@ pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
     let own = host.machine.clone();
     progress.show("Checking the other members");
     ensure!(
-        super::fence::rivals(&host, &LocalHistory::of(&host)?).await.is_empty(),
+        super::fence::rivals(&host, &LocalHistory::of(&host)).await.is_empty(),
         "nothing was changed, because another member has a different history, and this one may be the last of its own: \
          `wladm status` shows the choices"
     );

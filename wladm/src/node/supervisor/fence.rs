@@ -32,12 +32,16 @@ impl JournalFile for Fence {
     const PATH: &str = "/etc/windlass/fenced.json";
     const FORMAT: Format = Format { name: "fence", version: 1 };
     const IS_SECRET: bool = false;
+
+    fn find(host: &Host) -> Result<Option<Self>> {
+        Self::read(&host.path(Self::PATH))
+    }
 }
 
 impl Fence {
     /// Fails on a fenced host.
     pub(crate) fn ensure_absent() -> Result<()> {
-        let Some(fence) = Self::FORMAT.read::<Self>(Path::new(Self::PATH))? else { return Ok(()) };
+        let Some(fence) = Self::read(Path::new(Self::PATH))? else { return Ok(()) };
         bail!("{}: {}", fence.cause("this host"), Self::remedy("this host"))
     }
 
@@ -70,5 +74,14 @@ impl Fence {
             "to join it to the restored cluster, run `wladm apply`. Without a cluster file, run `wladm reset --force` on \
              {host} and join again. To serve its own data instead, run `wladm store unfence` on {host}"
         )
+    }
+
+    /// An unreadable file fences too, and must not fail the commands that lift the fence.
+    fn read(path: &Path) -> Result<Option<Self>> {
+        Self::FORMAT.read(path).or_else(|error| {
+            let Ok(written) = path.metadata().and_then(|file| file.modified()) else { return Err(error) };
+            eprintln!("Warning: the reason for this host's fence is unknown: {error:#}");
+            Ok(Some(Self { since: written.try_into()?, successor: None }))
+        })
     }
 }

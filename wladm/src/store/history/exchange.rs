@@ -95,7 +95,7 @@ pub(crate) async fn notify(host: &Host, local: &LocalHistory, own: &Sighting, ri
 
 /// Writes the lineage into the store that this host has just restored.
 pub(crate) async fn publish(host: &Host) -> Result<()> {
-    let mut local = LocalHistory::of(host)?;
+    let mut local = LocalHistory::of(host);
     let Response { channel, history, origin, .. } = read(members::channel(host, &host.machine)?).await?;
 
     // The archive's former members may return too. What its history replaced is not this restore's to claim.

@@ -73,8 +73,13 @@ pub(crate) fn forget(host: &Host) -> Result<()> {
 }
 
 impl LocalHistory {
-    pub(crate) fn of(host: &Host) -> Result<Self> {
-        Ok(Self::find(host)?.unwrap_or_default())
+    /// An unreadable file must block no recovery. The agent rewrites it from the store.
+    pub(crate) fn of(host: &Host) -> Self {
+        let found = Self::find(host).unwrap_or_else(|error| {
+            eprintln!("Warning: going on without this host's record of earlier restores: {error:#}");
+            None
+        });
+        found.unwrap_or_default()
     }
 
     /// Notes what a restore replaces. It must precede the change of data and keys, and can be repeated.

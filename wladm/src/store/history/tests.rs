@@ -112,3 +112,18 @@ fn version_1_opens() {
         fence.successor.unwrap()
     );
 }
+
+#[test]
+fn damaged_files_neither_lift_a_fence_nor_block_a_recovery() {
+    let root = tempfile::tempdir().unwrap();
+    let host = Host::example(root.path());
+    assert_eq!(Fence::find(&host).unwrap(), None);
+
+    for content in [&b""[..], b"{", b"\xff", br#"{"version": 99, "id": 1}"#] {
+        for path in [LocalHistory::PATH, Fence::PATH] {
+            files::write_secret(&host.path(path), content).unwrap();
+        }
+        assert_eq!(LocalHistory::of(&host).id, None);
+        assert!(Fence::find(&host).unwrap().is_some());
+    }
+}

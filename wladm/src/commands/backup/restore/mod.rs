@@ -92,7 +92,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         // It is not encrypted.
         crate::files::remove(&plan.archive.path)?;
     }
-    report(&plan, &args.reader, !LocalHistory::of(&plan.host)?.lineage.replaced.is_empty()).await;
+    report(&plan, &args.reader, !LocalHistory::of(&plan.host).lineage.replaced.is_empty()).await;
     Ok(())
 }
 

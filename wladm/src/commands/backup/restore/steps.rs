@@ -95,7 +95,7 @@ impl RestorePlan {
 
         // The old data and keys are the proof that this host was a member.
         if journal.stage == Stage::Started {
-            let mut local = LocalHistory::of(host)?;
+            let mut local = LocalHistory::of(host);
             local.begin_restore(host, &journal.former, Timestamp::now());
             local.save(host)?;
         }
