@@ -97,9 +97,9 @@ async fn run(mut current: HostWatch, restrict: watch::Sender<Restriction>, agent
         }
         set(&restrict, notify_rivals(&host, &local, &survey).await);
 
-        if local.id != Some(survey.own.history) || local.lineage != survey.own.lineage {
-            local.id = Some(survey.own.history);
-            local.lineage = survey.own.lineage.clone();
+        let before = local.clone();
+        local.update(&host, &survey);
+        if local != before {
             local.save(&host)?;
         }
 

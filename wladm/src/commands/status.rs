@@ -10,6 +10,7 @@ use crate::cluster::previous_release;
 use crate::health::Outcome;
 use crate::machine::Machine;
 use crate::node::{Host, ingress, preflight, services};
+use crate::store::history::exchange;
 use crate::suggestion::{adapt, suggest};
 
 /// Flags of `wladm status`.
@@ -37,7 +38,8 @@ impl StatusArgs {
     /// Prints the status, warns of drift, and fails with the faults.
     pub async fn run(self) -> Result<()> {
         let host = Host::open()?;
-        let (member, view) = tokio::join!(observe::member(&host, None), observe::cluster(&host));
+        let (member, view, unverified) =
+            tokio::join!(observe::member(&host, None), observe::cluster(&host), exchange::unverified(&host));
         let member = member?;
         let hosts = [(member.name.clone(), HostState::Member(member.clone().into()))].into();
         let mut differences =
@@ -68,6 +70,14 @@ impl StatusArgs {
                 drift.iter().for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
                 notes(&view).for_each(|note| eprintln!("Note: {}", adapt(note)));
             }
+        }
+        for Machine { name, address, .. } in unverified {
+            let warning = format!(
+                "a store runs at {address}, the address of the former member {name}, and does not accept this host. If \
+                 it is this cluster's with other CAs, both sides take writes. To keep this side, run \
+                 `wladm store fence` on {name}"
+            );
+            eprintln!("Warning: {}", adapt(&warning));
         }
         preflight::directories_at_risk(&host).iter().for_each(|risk| eprintln!("Warning: {}", adapt(risk)));
         host.cluster.config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));

@@ -40,6 +40,7 @@ const RANGE_END: &str = "/windlass/history0";
 /// A notice lasts only while its author renews it.
 const NOTICE_SECONDS: i64 = 30;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What one member's store holds.
 struct Response {
@@ -63,7 +64,8 @@ pub(crate) async fn survey(host: &Host, local: &LocalHistory) -> Option<Survey> 
         let response = ask(host, local, machine).await.ok()?;
         Some(Sighting { machine: machine.clone(), history: response.history, lineage: response.lineage() })
     };
-    let (own, others) = tokio::join!(ask(host, local, &host.machine), join_all(known.into_iter().map(sight)));
+    let own = async { timeout(PROBE_TIMEOUT, read(members::channel(host, &host.machine)?)).await? };
+    let (own, others) = tokio::join!(own, join_all(known.into_iter().map(sight)));
     let own = own.ok();
     let mut others = Vec::from_iter(others.into_iter().flatten());
 
@@ -80,6 +82,21 @@ pub(crate) async fn survey(host: &Host, local: &LocalHistory) -> Option<Survey> 
         revision: own.map(|own| own.revision),
         others,
     })
+}
+
+/// The former members at whose address runs a store that rejects this host. That may be a history beyond a CA
+/// rotation, but also another cluster.
+pub(crate) async fn unverified(host: &Host) -> Vec<Machine> {
+    let Ok(Some(local)) = LocalHistory::find(host) else { return Vec::new() };
+    let probe = async |machine: &Machine| {
+        timeout(CONNECT_TIMEOUT, TcpStream::connect((machine.address, STORE_PORT))).await.ok()?.ok()?;
+        ask(host, &local, machine).await.is_err().then(|| machine.clone())
+    };
+
+    let has_left =
+        |former: &&Machine| host.cluster.store_members().all(|member| member.address != former.address);
+    let probes = Vec::from_iter(local.lineage.former.iter().filter(has_left).map(probe));
+    join_all(probes).await.into_iter().flatten().collect()
 }
 
 /// Leaves a notice of `own` in the store of `rival`. Fails unless that has a quorum.

@@ -12,6 +12,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use self::survey::Survey;
 use crate::format::Format;
 use crate::machine::Machine;
 use crate::node::Host;
@@ -48,15 +49,15 @@ pub(crate) struct Replaced {
 }
 
 /// `history.json`: what a member must know even when its store is down or its data is lost.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LocalHistory {
     /// The store's cluster ID, as last seen.
     pub id: Option<u64>,
     pub lineage: Lineage,
-    /// The histories whose proof `wladm store unfence` has overruled.
+    /// The histories whose proof was refuted, or overruled by `wladm store unfence`.
     pub overruled: Vec<u64>,
-    /// Credentials for former members, which trust another CA if a rotation lies between the histories.
+    /// Credentials for other histories, which trust another CA if a rotation lies between them.
     credentials: Vec<StoreCredentials>,
 }
 
@@ -103,8 +104,21 @@ impl LocalHistory {
         self.keep_credentials(host);
     }
 
+    /// Notes what a survey has shown. Without a response of the own store, its lineage is only this file's.
+    pub(crate) fn update(&mut self, host: &Host, survey: &Survey) {
+        if survey.revision.is_none() {
+            return;
+        }
+
+        self.id = Some(survey.own.history);
+        self.lineage = survey.own.lineage.clone();
+        self.keep_credentials(host);
+        // Otherwise the next restart of the member that was cloned would fence all the others.
+        survey.refuted().for_each(|history| self.overrule(history));
+    }
+
     /// Keeps the host's present store credentials, if it has any.
-    pub(crate) fn keep_credentials(&mut self, host: &Host) {
+    fn keep_credentials(&mut self, host: &Host) {
         if let Ok(present) = StoreCredentials::of(host) {
             self.credentials.retain(|kept| kept.ca != present.ca);
             append(&mut self.credentials, present);

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Lineage;
+use super::{Lineage, Replaced};
 use crate::cluster::record::Cluster;
 use crate::machine::Machine;
 use crate::node::supervisor::fence::Successor;
@@ -54,6 +54,14 @@ impl Survey {
                 replaced.find(|entry| entry.history == self.own.history && has_left(&entry.member))?;
             Some(Successor { history: rival.history, restored_on: proof.member.clone() })
         })
+    }
+
+    /// The histories that claim a restore on a member that still has this one, as a clone of its disk does.
+    pub(crate) fn refuted(&self) -> impl Iterator<Item = u64> {
+        let is_false = |claim: &Replaced| claim.history == self.own.history && self.has_fellow(&claim.member);
+        self.rivals()
+            .filter(move |rival| rival.lineage.replaced.iter().any(is_false))
+            .map(|rival| rival.history)
     }
 
     /// Whether this member's history may be a rehearsal, and that of `rival` the real cluster.

@@ -127,3 +127,31 @@ fn damaged_files_neither_lift_a_fence_nor_block_a_recovery() {
         assert!(Fence::find(&host).unwrap().is_some());
     }
 }
+
+#[test]
+fn a_restored_clone_fences_nobody_when_its_original_restarts() {
+    let host = Host::example("/nonexistent".as_ref());
+    let clone = member(4, 2, &[(1, 2)]);
+
+    for (running, is_fenced) in [(2, false), (3, true)] {
+        let mut local = LocalHistory::default();
+        local.update(&host, &seen_from_cp1(vec![clone.clone(), member(running, 1, &[])]));
+        let successor = seen_from_cp1(vec![clone.clone()]).successor(&cluster(), &local.overruled);
+        assert_eq!(successor.is_some(), is_fenced, "cp{running} ran");
+    }
+}
+
+#[test]
+fn a_member_keeps_credentials_for_each_ca_that_an_archive_may_have() {
+    let mut local = LocalHistory::default();
+    for rotations in 0..2 {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::example(root.path());
+        crate::node::leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+
+        for _ in 0..2 {
+            local.update(&host, &seen_from_cp1(Vec::new()));
+            assert_eq!(local.credentials.len(), rotations + 1);
+        }
+    }
+}
