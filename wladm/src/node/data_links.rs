@@ -59,7 +59,9 @@ pub(crate) fn missing_disks(host: &Host) -> Vec<(String, String)> {
             && !data.iter().any(|path| path.starts_with(&mount.point) && has_entries(&host.path(path)))
         {
             let cause = format!("the data disk {} is not mounted", mount.point.display());
-            missing.push((cause, format!("run `{}` on {}", mount.command, host.machine.name)));
+            let mut commands = vec![mount.command.clone()];
+            commands.extend(host.supervisor.start_after_mount());
+            missing.push((cause, format!("run `{}` on {}", commands.join(" && "), host.machine.name)));
         }
     }
     missing.dedup();

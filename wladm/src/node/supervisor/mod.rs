@@ -77,6 +77,14 @@ impl Supervisor {
         }
     }
 
+    /// The command that starts the services which a missing disk has held back at boot, if they need one.
+    pub(crate) fn start_after_mount(self) -> Option<String> {
+        match self {
+            Self::Systemd => systemd::start_after_mount(),
+            Self::Lab => None,
+        }
+    }
+
     /// The installed services.
     pub(crate) fn observe(self) -> Result<Vec<ServiceHealth>> {
         match self {

@@ -109,6 +109,18 @@ pub(super) fn restart(name: &str) -> Result<()> {
     systemctl(&["try-restart", &unit(name)]).map(drop)
 }
 
+pub(super) fn start_after_mount() -> Option<String> {
+    start_dependents_of_mounts(&Vec::from_iter(installed()))
+}
+
+/// `Restart=` does not repeat a start whose dependency has failed.
+fn start_dependents_of_mounts(installed: &[&str]) -> Option<String> {
+    let dependents =
+        UNITS.iter().filter(|(name, text)| installed.contains(name) && text.contains("RequiresMountsFor="));
+    let units = Vec::from_iter(dependents.map(|(name, _)| format!("windlass-{name}")));
+    (!units.is_empty()).then(|| format!("systemctl start {}", units.join(" ")))
+}
+
 pub(super) fn observe() -> Result<Vec<ServiceHealth>> {
     let names: Vec<_> = installed().collect();
     if names.is_empty() {
@@ -206,9 +218,18 @@ fn drop_in_text(service: &Service, variables: &[(String, String)]) -> String {
     let binary = service.binary.to_string_lossy();
     let words = std::iter::once(&*binary).chain(service.arguments.iter().map(String::as_str));
     let command = words.map(quoted).collect::<Vec<_>>().join(" \\\n  ");
+    let mounts = String::from_iter(service.arguments.iter().filter_map(|flag| mount_dependency(flag)));
     format!(
-        "# Written by wladm; change flags with `wladm config apply`.\n{environment}[Service]\nExecStart=\nExecStart={command}\n"
+        "# Written by wladm; change flags with `wladm config apply`.\n{environment}{mounts}[Service]\nExecStart=\nExecStart={command}\n"
     )
+}
+
+/// Keeps the kubelet from filling the mount point of a missing disk. Its unit names only the default directory.
+fn mount_dependency(flag: &str) -> Option<String> {
+    let directory = ["--local-volume-dir=", "--root-dir="].iter().find_map(|name| flag.strip_prefix(name))?;
+    // Only command lines expand variables.
+    let path = quoted(&Path::new("/").join(directory).to_string_lossy()).replace("$$", "$");
+    Some(format!("[Unit]\nRequiresMountsFor={path}\n"))
 }
 
 /// One word of a command line, safe from the splitting and expansion of systemd.service(5).
@@ -244,6 +265,19 @@ mod tests {
         assert_eq!(found("ingress-controller"), Some((true, "running".to_owned(), 0)));
         assert_eq!(found("ingress"), Some((false, "auto-restart".to_owned(), 3)));
         assert_eq!(found("store"), None);
+    }
+
+    #[test]
+    fn services_need_their_disks_and_a_start_after_a_late_mount() {
+        let mut service = crate::node::services::agent(&crate::node::Host::example(Path::new("/")));
+        service.arguments.push("--local-volume-dir=mnt/my $ssd/1%".to_owned());
+        let text = drop_in_text(&service, &[]);
+        assert!(text.contains("\n[Unit]\nRequiresMountsFor=\"/mnt/my $ssd/1%%\"\n[Service]\n"), "{text}");
+        assert_eq!(from_drop_in(&service.name, &text), Some(service));
+
+        let on_worker = start_dependents_of_mounts(&["containerd", "agent", "kubelet"]);
+        assert_eq!(on_worker.as_deref(), Some("systemctl start windlass-containerd windlass-kubelet"));
+        assert_eq!(start_dependents_of_mounts(&["agent"]), None);
     }
 
     #[test]
