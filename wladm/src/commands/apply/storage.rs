@@ -1,6 +1,8 @@
 //! On a host: changes its data directory or snapshotter, for which its pods must stop.
 
-use anyhow::{Context, Result, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, bail, ensure};
 use client::{Client, ListOptions, Object};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -31,8 +33,41 @@ pub(super) async fn await_budgets(node: &str, timeout: Timeout) -> Result<()> {
         return Ok(());
     }
 
-    let allowed = budgets::wait(&client, list, Pace::Together, timeout).await;
-    allowed.with_context(|| format!("the pods of {node} cannot stop unless you add --force"))
+    // An earlier run may have given up waiting for the previous host's pods, or have been killed.
+    let replicas =
+        async || ensure_replicas_serve(node, &client.api::<Pod>().list("", &ListOptions::default()).await?);
+    let allowed = async {
+        budgets::wait(&client, list, Pace::Together, timeout).await?;
+        Progress::new(timeout).until("Checking the replicas on other nodes", replicas).await
+    };
+    allowed.await.with_context(|| format!("the pods of {node} cannot stop unless you add --force"))
+}
+
+/// Fails if a workload has replicas on other nodes, and only those on `node` are healthy.
+fn ensure_replicas_serve(node: &str, pods: &[Pod]) -> Result<()> {
+    let mut stopping = BTreeSet::new();
+    let mut serving = BTreeSet::new();
+    let mut unready = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| !eviction::is_finished(pod) && !pod.is_terminating()) {
+        // The pods of these kinds do not stand in for each other.
+        let owner = pod.controller().filter(|owner| !matches!(owner.kind.as_str(), "DaemonSet" | "Job"));
+        let assigned = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+        let Some((owner, assigned)) = owner.zip(assigned) else { continue };
+
+        if eviction::is_healthy(pod) {
+            let workloads = if assigned == node { &mut stopping } else { &mut serving };
+            workloads.insert(&owner.uid);
+        } else if assigned != node {
+            unready.insert(&owner.uid, pod);
+        }
+    }
+
+    let Some(pod) = stopping.difference(&serving).find_map(|owner| unready.get(owner)) else { return Ok(()) };
+    bail!(
+        "{node} has the last ready replica of a workload: see `wlctl -n {} why pod/{}`",
+        pod.namespace(),
+        pod.name()
+    )
 }
 
 /// Also completes an interrupted change. After a failure, the host runs as before.
@@ -134,4 +169,34 @@ async fn stop_and_copy(host: &Host, wanted: &HostSettings, progress: &mut Progre
 async fn start_runtime(host: &Host, progress: &mut Progress) -> Result<()> {
     setup::start_runtime(host, progress)?;
     runtime::wait_until_serving(host, progress).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_host_keeps_the_last_ready_replica_while_the_others_are_down() {
+        for (kind, replicas, may_stop) in [
+            ("ReplicaSet", &[(Some("a"), "True"), (Some("b"), "False")][..], false),
+            ("ReplicaSet", &[(Some("a"), "True"), (Some("b"), "False"), (Some("c"), "True")], true),
+            ("ReplicaSet", &[(Some("a"), "False"), (Some("b"), "False")], true),
+            ("ReplicaSet", &[(Some("a"), "True"), (Some("a"), "False"), (None, "False")], true),
+            ("DaemonSet", &[(Some("a"), "True"), (Some("b"), "False")], true),
+        ] {
+            let owner =
+                json!({"apiVersion": "apps/v1", "kind": kind, "name": "web", "uid": "1", "controller": true});
+            let pods = Vec::<Pod>::from_iter(replicas.iter().map(|(node, ready)| {
+                let pod = json!({
+                    "metadata": {"ownerReferences": [owner]},
+                    "spec": {"nodeName": node, "containers": []},
+                    "status": {"conditions": [{"type": "Ready", "status": ready}]},
+                });
+                api::decode::from_value(&pod).unwrap()
+            }));
+            assert_eq!(ensure_replicas_serve("a", &pods).is_ok(), may_stop, "{kind} {replicas:?}");
+        }
+    }
 }
