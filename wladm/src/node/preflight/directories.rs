@@ -6,9 +6,9 @@ use defaults::path::{KUBELET_ROOT, POD_LOGS};
 use nix::sys::statvfs::statvfs;
 
 use super::{Findings, Proposal};
-use crate::config::Config;
+use crate::config::{Component, Config};
 use crate::files::{self, below};
-use crate::machine::{ETC, STORE_DATA};
+use crate::machine::{ETC, PKI, STORE_DATA};
 use crate::node::data_links::DEFAULT;
 use crate::node::data_move::DataMove;
 use crate::node::journal::JournalFile;
@@ -34,6 +34,20 @@ const DELETED: [&str; 9] = [
 const WITHOUT_UNIX_PERMISSIONS: [&str; 8] =
     ["vfat", "msdos", "exfat", "ntfs", "fuseblk", "cifs", "smb3", "vboxsf"];
 const REMOTE: [&str; 6] = ["nfs", "nfs4", "9p", "ceph", "fuse.sshfs", "fuse.glusterfs"];
+/// How the names end of the flags whose path a component reads.
+const INPUT_FLAGS: [&str; 9] = [
+    "file",
+    "config",
+    "-conf",
+    "-certificate",
+    "-key",
+    "-authority",
+    "config-dir",
+    "bin-dir",
+    "manifest-path",
+];
+/// How the names end of the flags whose path a component creates.
+const OUTPUT_FLAGS: [&str; 2] = ["-dir", "log-path"];
 /// What a new store member needs.
 const STORE_BYTES: u64 = 300_000_000;
 
@@ -45,6 +59,8 @@ enum Purpose {
     Backups,
     Pods,
     Binaries,
+    /// Any other path in `extraFlags`.
+    Flag,
 }
 
 /// A directory that a setting names, on the host below `root`.
@@ -79,6 +95,7 @@ pub(super) fn examine(root: &Path, proposal: &Proposal, installed: Option<&Host>
         let is_tolerated = !is_typed && purpose == Purpose::Backups;
         parts.push(if is_tolerated { findings.into_warnings() } else { findings });
     }
+    parts.push(flag_paths(root, proposal, installed));
     parts.into_iter().collect()
 }
 
@@ -101,6 +118,40 @@ pub(crate) fn directories_at_risk(host: &Host) -> Vec<String> {
 pub(crate) fn bin_dir(host: &Host) -> Findings {
     let directory = Directory::new(&host.root, Purpose::Binaries, &host.binaries.directory);
     Findings::from(Vec::from_iter(directory.risk().map(|risk| directory.finding(&risk)))).into_warnings()
+}
+
+/// Checks the paths in extra flags that have no [`Purpose`] of their own. It only warns: other software may write a
+/// file at boot, and a change with which a component does not start is undone.
+fn flag_paths(root: &Path, proposal: &Proposal, installed: Option<&Host>) -> Findings {
+    let mut findings = Findings::default();
+    for (&component, flags) in
+        proposal.config.extra_flags.iter().filter(|(component, _)| proposal.runs(**component))
+    {
+        let has_run = installed.is_some_and(|host| Proposal::of(host, None).runs(component));
+
+        for (name, value) in flags.iter().filter_map(|flag| flag.strip_prefix("--")?.split_once('=')) {
+            let is_new = !has_run || proposal.changes(|config| config.extra_flag(component, name));
+            let is_input = INPUT_FLAGS.iter().any(|end| name.ends_with(end));
+            let is_path = !matches!(value, "" | "-")
+                && (is_input || OUTPUT_FLAGS.iter().any(|end| name.ends_with(end)));
+            let has_purpose =
+                component == Component::Kubelet && matches!(name, "root-dir" | "local-volume-dir");
+            if !is_new || !is_path || has_purpose {
+                continue;
+            }
+
+            // wladm writes its own keys after these checks.
+            let paths = value.split(',').map(|path| Path::new("/").join(path));
+            for path in paths.filter(|path| has_run || !path.starts_with(PKI)) {
+                let directory = Directory::new(root, Purpose::Flag, &path);
+                let doubt = if is_input { directory.unreadable() } else { directory.unmounted() };
+                let setting = format!("the {}'s --{name}", component.name());
+                findings.warnings.extend(doubt.map(|doubt| format!("{setting} {} {doubt}", path.display())));
+                findings.notes.push(format!("Uses {} as {setting}.", directory.describe()));
+            }
+        }
+    }
+    findings
 }
 
 fn first_data_directory(root: &Path, proposal: &Proposal) -> Findings {
@@ -190,12 +241,13 @@ impl Purpose {
             Self::Backups => "backup.directory",
             Self::Pods => "the kubelet's --root-dir",
             Self::Binaries => "--bin-dir",
+            Self::Flag => "extraFlags",
         }
     }
 
     fn path(self, config: &Config) -> PathBuf {
         match self {
-            Self::Data | Self::Binaries => DEFAULT.into(),
+            Self::Data | Self::Binaries | Self::Flag => DEFAULT.into(),
             Self::Volumes => config.volume_directory(),
             Self::Backups => config.backup.directory.clone(),
             Self::Pods => config.kubelet_root(),
@@ -257,14 +309,26 @@ impl<'a> Directory<'a> {
         format!("{} {} {predicate}", self.purpose.setting(), self.given.display())
     }
 
+    fn unmounted(&self) -> Option<String> {
+        let mount = self.mounts.unmounted(&self.resolved)?;
+        let point = mount.point.display();
+        Some(format!("belongs on {point}, which is not mounted: run `{}` on this host", mount.command))
+    }
+
+    /// Why a component would not find this path, now or after a boot.
+    fn unreadable(&self) -> Option<String> {
+        if !below(self.root, &self.given).exists() {
+            let missing = "does not exist on this host: correct the path, or copy it here";
+            return self.unmounted().or_else(|| Some(missing.to_owned()));
+        }
+        // Services write their files there at each boot, as systemd-resolved does its resolv.conf.
+        self.risk().filter(|_| !self.resolved.starts_with("/run/systemd"))
+    }
+
     /// How data that is written here would be lost.
     fn risk(&self) -> Option<String> {
-        if let Some(mount) = self.mounts.unmounted(&self.resolved) {
-            let point = mount.point.display();
-            return Some(format!(
-                "belongs on {point}, which is not mounted: run `{}` on this host",
-                mount.command
-            ));
+        if let Some(risk) = self.unmounted() {
+            return Some(risk);
         }
         // Pods are created anew after a boot.
         if self.purpose == Purpose::Pods {
@@ -288,6 +352,11 @@ impl<'a> Directory<'a> {
             TEMPORARY.iter().find(|above| self.resolved.starts_with(above) && !has_own_disk(above))
         {
             return Some(format!("is in {above}, where the system deletes files: choose another directory"));
+        }
+
+        // A component's own files may go when the host leaves the cluster.
+        if self.purpose == Purpose::Flag {
+            return None;
         }
 
         let mut deleted = DELETED.iter().chain(release::directories(Supervisor::Systemd));
@@ -454,6 +523,31 @@ mod tests {
             examine(root.path(), &proposal, Some(&host)).assert("", fields);
             examine(root.path(), &proposal, None).assert(when_joining, fields);
             assert_eq!(directories_at_risk(&host).is_empty(), when_set.is_empty(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_path_in_a_flag_is_checked_where_it_is_new() {
+        let root = tempfile::tempdir().unwrap();
+        let host = host(root.path());
+        for path in ["/etc/windlass/audit.yaml", "/tmp/keys.yaml"] {
+            files::write_public(&host.path(path), "").unwrap();
+        }
+
+        for (flags, expected) in [
+            ("--audit-policy-file=/etc/windlass/audit.yaml, --audit-log-path=/var/log/a/b, --v=2", ""),
+            ("--audit-policy-file=audit.yaml", "warning: --audit-policy-file /audit.yaml does not exist"),
+            ("--encryption-provider-config=/tmp/keys.yaml", "warning: the system deletes"),
+            ("--audit-log-path=/mnt/absent/log", "warning: `mount /mnt/absent`"),
+        ] {
+            let mut proposal = Proposal::example(&format!("extraFlags: {{apiserver: [{flags}]}}"));
+            examine(root.path(), &proposal, Some(&host)).assert(expected, flags);
+
+            proposal.running = Some(proposal.config.clone());
+            examine(root.path(), &proposal, Some(&host)).assert("", flags);
+            examine(root.path(), &proposal, None).assert(expected, flags);
+            proposal.control_plane = false;
+            examine(root.path(), &proposal, None).assert("", flags);
         }
     }
 

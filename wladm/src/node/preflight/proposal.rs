@@ -9,7 +9,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::{Findings, addresses, directories, names, other_cluster};
-use crate::config::Config;
+use crate::config::{Component, Config};
 use crate::node::settings::HostSettings;
 use crate::node::{Host, data_links};
 
@@ -64,6 +64,15 @@ impl Proposal {
 
     pub(super) fn has_api_server(&self) -> bool {
         self.control_plane && !self.settings.witness
+    }
+
+    /// Whether a host of this role may run `component`.
+    pub(super) fn runs(&self, component: Component) -> bool {
+        match component {
+            Component::Store => self.control_plane,
+            Component::Kubelet | Component::Proxy | Component::Ingress => !self.settings.witness,
+            _ => self.has_api_server(),
+        }
     }
 
     /// Whether `value` differs from that of the running cluster.
