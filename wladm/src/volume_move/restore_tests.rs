@@ -11,14 +11,14 @@ use super::adopt::Adoption;
 use super::disk::NodeDisk;
 use super::protocol::{Ends, Operation, Request};
 use super::repair::{Action, action};
-use super::restored::marks;
+use super::restored::{isolated, marks};
 use super::steps::{Place, Step};
 use crate::backups::volumes::location::report::Report;
 use crate::backups::volumes::location::{Survey, Verdict};
 use crate::backups::volumes::volume::{REPRIEVED, Volume};
 use crate::cluster::record::named;
 use crate::files;
-use crate::node::Host;
+use crate::node::{Host, Service};
 
 /// They share a pod, and so must stay together.
 const VOLUMES: [&str; 2] = ["pvc-1", "pvc-2"];
@@ -158,4 +158,17 @@ fn an_adoption_needs_a_whole_copy_and_gives_up_another_only_by_force() {
             (result, _) => panic!("{nodes}: {result:?}"),
         }
     }
+}
+
+#[test]
+fn extra_flags_do_not_expose_the_api_server_that_skips_webhooks() {
+    let arguments = ["--bind-address=::", "--enable-admission-plugins=ValidatingAdmissionWebhook", "--v=2"];
+    let server =
+        json!({"name": "apiserver", "program": "", "arguments": arguments, "once": false, "after": []});
+    let Service { arguments, .. } = isolated(serde_json::from_value(server).unwrap());
+    let with = |word| Vec::from_iter(arguments.iter().filter(|argument| argument.contains(word)));
+
+    assert_eq!(with("--bind-address"), ["--bind-address=127.0.0.1"]);
+    assert_eq!(with("ValidatingAdmissionWebhook"), with("--disable-admission-plugins"));
+    assert_eq!(with("--v"), ["--v=2"]);
 }

@@ -1,5 +1,6 @@
 //! What a restore does about volumes, whose data it does not roll back with their objects.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,23 +15,58 @@ use crate::backups::blocking::detached;
 use crate::backups::volumes::location::{RESPONSE_TIMEOUT, shared};
 use crate::backups::volumes::volume::{MOVING_TO, REPRIEVED, Volume};
 use crate::backups::volumes::{self, Transfers, VolumeArgs, restore};
-use crate::node::Host;
+use crate::config::Component;
+use crate::machine::Machine;
+use crate::node::{Host, Service, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 
 /// How long agents have to find the restored API server. The control plane's agent sees to those that come later.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_TIMEOUT: Timeout = Timeout { timeout: 60 };
+const DYNAMIC_ADMISSION: &str =
+    "MutatingAdmissionPolicy,MutatingAdmissionWebhook,ValidatingAdmissionPolicy,ValidatingAdmissionWebhook";
 
-/// Keeps the restored objects from ordering anything about data. Runs before the agent and the controller manager
-/// start, and can be repeated.
+/// Starts the API server on a restored store, and marks the volumes before any other host can read them. Runs before
+/// the agent and the controller manager start, and can be repeated.
+pub(crate) async fn start_api_server(host: &Host, progress: &mut Progress) -> Result<()> {
+    let server = services::component(host, Component::Apiserver);
+    host.supervisor.start_in_background(vec![isolated(server.clone())]).await?;
+
+    let mut local = host.clone();
+    local.cluster.control_planes =
+        vec![Machine { address: Ipv4Addr::LOCALHOST.into(), ..host.machine.clone() }];
+    let client = progress.until("Waiting for the API server", async || local.connect().await).await?;
+    progress.until("Marking the volumes as unverified", async || distrust(&client).await).await?;
+    drop(client);
+
+    host.supervisor.start_in_background(vec![server]).await
+}
+
+/// The API server on loopback, where no kubelet finds a restored order to delete a volume. It calls no admission
+/// webhook, since a webhook's pods may need the restore to finish first.
+pub(super) fn isolated(mut server: Service) -> Service {
+    let flags = [
+        ("--bind-address=", "127.0.0.1"),
+        ("--disable-admission-plugins=", DYNAMIC_ADMISSION),
+        // Upstream's API server rejects a plugin that is in both lists.
+        ("--enable-admission-plugins=", "NodeRestriction"),
+    ];
+    for (flag, value) in flags {
+        server.arguments.retain(|argument| !argument.starts_with(flag));
+        server.arguments.push(format!("{flag}{value}"));
+    }
+    server
+}
+
+/// Keeps the restored objects from ordering anything about data.
 pub(crate) async fn distrust(client: &Client) -> Result<()> {
     mark_all(client).await?;
 
     // The move has gone on since, so ending it from this phase could install an old copy or discard the current one.
     if let Some(journal) = Journal::load(client).await? {
         for volume in journal.volumes.iter().filter(|_| journal.phase == Phase::Committed) {
-            tolerate(volume, recreate_if_deleted(client, volume).await)?;
+            recreate_if_deleted(client, volume).await?;
         }
         mark_all(client).await?;
         journal.delete(client).await?;
@@ -46,6 +82,11 @@ pub(crate) async fn report(host: &Host) {
             if Volume::list(&client).await?.is_empty() { RESPONSE_TIMEOUT } else { RECONNECT_TIMEOUT };
         let repairer = Repairer::wait(host, &client, &mut Progress::new(LOCK_TIMEOUT)).await?;
         let survey = repairer.run(timeout, |line| println!("{line}")).await?;
+        if survey.volumes.iter().any(|volume| volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete") {
+            suggest!(
+                "If you gave a volume the reclaim policy Retain after the backup, do so again: see `wlctl get pv`."
+            );
+        }
 
         let mut findings = survey.findings();
         findings.extend(shared::findings(&client, &survey).await?);
@@ -81,8 +122,6 @@ pub(crate) async fn restore_volumes(
 async fn mark_all(client: &Client) -> Result<()> {
     let mut volumes = Volume::list_all(client).await?;
     volumes.retain(Volume::is_built_in);
-    // A kubelet may find a restored order to delete these as soon as it reconnects.
-    volumes.sort_by_key(|volume| !volume.is_being_reclaimed());
 
     for volume in &volumes {
         let claim = restore::current_claim(client, volume).await?;
@@ -90,8 +129,7 @@ async fn mark_all(client: &Client) -> Result<()> {
             Some(claim) => client.api::<Namespace>().get(&Key::new("", claim.namespace)).await?,
             None => None,
         };
-        let marks = marks(volume, &claim, namespace.as_ref());
-        tolerate(volume, volume.patch(client, marks).await.map(drop))?;
+        volume.patch(client, marks(volume, &claim, namespace.as_ref())).await?;
     }
     Ok(())
 }
@@ -123,20 +161,4 @@ async fn recreate_if_deleted(client: &Client, volume: &Volume) -> Result<()> {
 
     client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.renewed().0)?).await?;
     Ok(())
-}
-
-/// An admission webhook, whose pods may need the restore to finish first, must not fail it.
-fn tolerate(volume: &Volume, result: Result<()>) -> Result<()> {
-    let is_rejection = |error: &anyhow::Error| {
-        matches!(error.downcast_ref().and_then(client::Error::code), Some(400 | 403 | 422))
-            // Kubernetes gives this no other reason than that of any internal error.
-            || error.to_string().contains("failed calling webhook")
-    };
-    match result {
-        Err(error) if is_rejection(&error) => {
-            eprintln!("Warning: cannot update the PersistentVolume {}: {error:#}", volume.name());
-            Ok(())
-        }
-        result => result,
-    }
 }
