@@ -100,6 +100,9 @@ impl Survey {
         if !matches!(self.verdict(volume), Verdict::Missing | Verdict::Unknown) {
             return self.misplaced(volume).map(|finding| finding.failure.to_string());
         }
+        if let Some(failure) = self.superseded(volume) {
+            return Some(failure.to_string());
+        }
 
         // Unless the API was rolled back, it knows of all moves.
         let mut others =
@@ -156,6 +159,30 @@ impl Survey {
         )
     }
 
+    /// A claim that was deleted and created again after the backup has its data under another volume's name.
+    fn superseded(&self, volume: &Volume) -> Option<Failure> {
+        let claim = volume.claim()?;
+        let label = volume.label();
+        let (name, Replica { node, .. }) = self
+            .unclaimed()
+            .into_iter()
+            .find(|(name, replica)| self.recorded_claim(replica.node, name) == Some(&label))?;
+
+        let cause = format!(
+            "the volume of {label} has no data, but {node} has {name}, which a claim of that name has used"
+        );
+        let remedy = format!(
+            "to use that data, scale the claim's workloads to zero. On a control plane, run `wlctl delete pvc {} -n {}` \
+             and then `wladm volume adopt {name} --node {node} --claim {label}`. Then create the claim and its pods again",
+            claim.name, claim.namespace
+        );
+        Some(Failure::new("VolumeMissing", cause, remedy))
+    }
+
+    fn recorded_claim(&self, node: &str, name: &str) -> Option<&String> {
+        Some(&self.holding(node, name)?.record.claim.as_ref()?.name)
+    }
+
     fn missing(&self, volume: &Volume, home: &str) -> Failure {
         let label = volume.label();
         let mut flags = format!("--claim {label}");
@@ -178,7 +205,10 @@ impl Survey {
             "{first}. If the data is lost, {}. If it is no longer wanted, delete its pods and run `wlctl delete {object}`",
             from_archive(&flags)
         );
-        Failure::new("VolumeMissing", cause, remedy)
+        match self.superseded(volume) {
+            Some(other) => Failure { remedy: format!("{}. Otherwise {remedy}", other.remedy), ..other },
+            None => Failure::new("VolumeMissing", cause, remedy),
+        }
     }
 
     /// The other copies of a volume that is in its place.
@@ -215,7 +245,7 @@ impl Survey {
             (None, Contents::Image(_)) => format!("{name}{}", defaults::path::IMAGE_SUFFIX),
             (None, _) => name.to_owned(),
         };
-        let former = self.holding(node, name).and_then(|holding| Some(&holding.record.claim.as_ref()?.name));
+        let former = self.recorded_claim(node, name);
         let claim = match former {
             Some(claim) if self.volumes.iter().any(|volume| volume.label() == *claim) => {
                 format!("{claim}-recovered")

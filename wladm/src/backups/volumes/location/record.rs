@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use api::validation::dns_subdomain;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -108,10 +109,19 @@ impl Record {
         Ok(records)
     }
 
+    pub(super) fn has_valid_names(&self) -> bool {
+        let claim = self.claim.iter().flat_map(|claim| claim.name.splitn(2, '/'));
+        let mut names = claim.chain(self.departure.iter().map(|departure| &*departure.target));
+        names.all(|name| dns_subdomain(name).is_empty())
+    }
+
     /// An unreadable record proves nothing.
     fn read(path: &Path) -> Self {
-        let read = FORMAT.read(path).inspect_err(|error| warn!("ignoring a volume's record: {error:#}"));
-        read.ok().flatten().unwrap_or_default()
+        let read = FORMAT.read(path).map(Option::unwrap_or_default).and_then(|record: Self| {
+            ensure!(record.has_valid_names(), "{} has an invalid name", path.display());
+            Ok(record)
+        });
+        read.inspect_err(|error| warn!("ignoring a volume's record: {error:#}")).unwrap_or_default()
     }
 }
 

@@ -5,7 +5,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use api::validation::dns_subdomain;
 use defaults::path::{IMAGE_SUFFIX, IMPORTED_PREFIX};
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
@@ -94,10 +93,7 @@ impl Report {
     pub(super) fn decode(text: &str) -> Result<Self> {
         let report: Self = FORMAT.decode(text.as_bytes(), "its report")?;
         for (name, Holding { record, .. }) in &report.volumes {
-            let claim = record.claim.iter().flat_map(|claim| claim.name.splitn(2, '/'));
-            let mut names = claim.chain(record.departure.iter().map(|departure| &*departure.target));
-            let is_valid = is_volume_name(name) && names.all(|name| dns_subdomain(name).is_empty());
-            ensure!(is_valid, "its report has an invalid name");
+            ensure!(is_volume_name(name) && record.has_valid_names(), "its report has an invalid name");
         }
         Ok(report)
     }

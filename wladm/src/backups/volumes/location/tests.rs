@@ -117,6 +117,32 @@ fn an_archive_fills_a_volume_only_if_no_disk_may_have_newer_data() {
 }
 
 #[test]
+fn the_data_of_a_recreated_claim_comes_before_an_archive() {
+    for (nodes, may_fill) in
+        [("none, data claimed", false), ("none, empty claimed", true), ("none, data", true)]
+    {
+        let mut survey = Survey::example(nodes);
+        survey.volumes[0].0["metadata"]["name"] = "pvc-0".into();
+        survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
+        let remedy = survey.misplaced(&survey.volumes[0]).unwrap().failure.remedy;
+
+        assert_eq!(survey.objection_to_restore(&survey.volumes[0]).is_none(), may_fill, "{nodes}");
+        assert_eq!(remedy.contains("adopt pvc-1 --node w2 --claim default/data`"), !may_fill, "{remedy}");
+    }
+}
+
+#[test]
+fn a_damaged_record_hides_no_volume() {
+    let root = tempfile::tempdir().unwrap();
+    files::write_public(&root.path().join("pvc-1/f"), "data").unwrap();
+    for record in ["", r#"{"version": 2}"#, r#"{"departure": {"target": "w2 ", "id": 7}}"#] {
+        files::write_public(&root.path().join(".records/pvc-1"), record).unwrap();
+        let published = Report::scan(root.path()).unwrap().encode();
+        assert_eq!(Report::decode(&published).unwrap(), report("data").unwrap(), "{record}");
+    }
+}
+
+#[test]
 fn data_without_a_volume_is_named_unless_it_changed_during_the_survey() {
     let mut survey = Survey::example("data claimed, empty");
     survey.volumes[0].0["metadata"] = json!({"name": "an-administrators"});
