@@ -91,8 +91,8 @@ fn judge(budget: &PodDisruptionBudget, pods: &[Pod], pace: Pace) -> Option<Obsta
         [status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed]
             .map(Option::unwrap_or_default);
 
-    let is_unhealthy_free =
-        spec.unhealthy_pod_eviction_policy.as_deref() == Some("AlwaysAllow") || current >= desired;
+    let is_unhealthy_free = spec.unhealthy_pod_eviction_policy.as_deref() == Some("AlwaysAllow")
+        || current >= desired && desired > 0;
     let charged = pods.iter().filter(|pod| {
         pod.namespace() == budget.namespace()
             && selects(spec.selector.as_ref(), *pod)
@@ -136,6 +136,7 @@ mod tests {
             ([3, 1, 2], json!({}), &["True", "True"], Together, Some(Exhausted)),
             ([2, 1, 1], json!({}), &["False"], Together, None),
             ([2, 1, 0], json!({}), &["False"], Together, Some(Exhausted)),
+            ([1, 0, 0], json!({}), &["False"], Together, Some(Exhausted)),
             ([1, 1, 0], always, &["False"], Together, None),
             ([2, 1, 2], json!({"metadata": {"generation": 2}}), &["True"], InTurn, Some(Exhausted)),
             ([1, 1, 1], json!({"metadata": {"namespace": "other"}}), &["True"], InTurn, None),

@@ -15,6 +15,8 @@ use self::budgets::Pace;
 use crate::progress::{Progress, Timeout};
 
 const DEFAULT_GRACE_SECONDS: i64 = 30;
+/// Admission webhooks see a dry run only in the query, and would act on one in the Eviction's `deleteOptions`.
+const DRY_RUN: &str = "?dryRun=All";
 
 /// Waits until the budgets and the API server would accept the evictions. Stops nothing.
 pub(crate) async fn check(
@@ -27,7 +29,7 @@ pub(crate) async fn check(
 
     // This finds a webhook's denial, and a pod with two budgets.
     for pod in list().await?.iter().filter(|pod| !pod.is_terminating()) {
-        request(client, pod, &["All"]).await?;
+        request(client, pod, DRY_RUN).await?;
     }
     Ok(())
 }
@@ -53,7 +55,7 @@ pub(crate) async fn stop(
 pub(crate) async fn evict(client: &Client, pods: &[Pod]) -> Result<()> {
     let mut rejection = None;
     for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
-        rejection = rejection.or(request(client, pod, &[]).await.err());
+        rejection = rejection.or(request(client, pod, "").await.err());
     }
 
     match (rejection, pods.first()) {
@@ -134,16 +136,17 @@ async fn until_gone(
     progress.until(text, async || evict(&list().await?).await).await
 }
 
-async fn request(client: &Client, pod: &Pod, dry_run: &[&str]) -> Result<()> {
+async fn request(client: &Client, pod: &Pod, query: &str) -> Result<()> {
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
         "metadata": { "namespace": pod.namespace(), "name": pod.name() },
-        "deleteOptions": { "preconditions": { "uid": pod.uid() }, "dryRun": dry_run },
+        "deleteOptions": { "preconditions": { "uid": pod.uid() } },
     });
     let target = Target::of::<Pod>().in_namespace(pod.namespace()).named(pod.name()).sub("eviction");
 
     // Not through the client, which would wait out each 429 of a disruption budget.
-    let request = http::Request::post(target.path()).header("content-type", "application/json");
+    let request =
+        http::Request::post(format!("{}{query}", target.path())).header("content-type", "application/json");
     match client.rest().call(request.body(eviction.to_string().into())?).await {
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
         response => response.map(drop).with_context(|| format!("cannot evict {}", pod.key())),
