@@ -1,12 +1,12 @@
 //! The objects that decide which volumes move together, and where to.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, Object};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::journal::Journal;
-use super::workload::{Workload, controller_of, text};
+use super::workload::{Workload, controller_of, text, unready_predecessor};
 use crate::backups::volumes::restore;
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
@@ -97,6 +97,25 @@ pub(crate) async fn ensure_replaceable(client: &Client, pods: &[Pod]) -> Result<
             Some(text(&controller["spec"]["template"]["spec"]["nodeName"])) != node_of(pod),
             "the template of the pod {key} sets nodeName: remove that first"
         );
+    }
+    Ok(())
+}
+
+/// Fails while a StatefulSet would not replace one of the healthy `pods`, because it waits for an earlier replica.
+pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> Result<()> {
+    let is_replica = |pod: &Pod| pod.controller().is_some_and(|owner| owner.kind == "StatefulSet");
+    for pod in pods.iter().filter(|pod| is_replica(pod) && eviction::is_healthy(pod)) {
+        let Some(target) = controller_of(pod) else { continue };
+        let set = restore::get(client, &target).await?.unwrap_or_default();
+        let namespace = pod.namespace();
+        let others = client.api::<Pod>().list(namespace, &ListOptions::default()).await?;
+
+        if let Some(earlier) = unready_predecessor(&set, pod, &others) {
+            bail!(
+                "{} would not be replaced until {earlier} is ready: see `wlctl -n {namespace} get pods`",
+                pod.key()
+            );
+        }
     }
     Ok(())
 }

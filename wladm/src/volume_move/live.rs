@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::coordinator::Cluster;
-use super::inventory::{Inventory, ensure_replaceable, pods_on};
+use super::inventory::{Inventory, ensure_predecessors_ready, ensure_replaceable, pods_on};
 use super::journal::Journal;
 use super::placement::{self, Trials};
 use super::protocol::{self, Operation, Request};
@@ -46,6 +46,12 @@ impl Live {
     pub(super) async fn ensure_can_stop(&self, source: &str, volumes: &[Volume]) -> Result<()> {
         let list = async || self.pods_to_stop(source, volumes).await;
         ensure_replaceable(&self.client, &list().await?).await?;
+
+        let check = async || ensure_predecessors_ready(&self.client, &list().await?).await;
+        if check().await.is_err() {
+            Progress::new(self.timeout).until("Waiting for a StatefulSet's earlier replicas", check).await?;
+        }
+
         eviction::check(&self.client, list, Pace::Together, self.timeout).await
     }
 

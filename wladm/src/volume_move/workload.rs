@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, ReplicationController, ServiceAcc
 use serde_json::{Value, json};
 
 use crate::backups::volumes::volume::Volume;
+use crate::cluster::eviction::is_healthy;
 
 #[derive(Clone)]
 pub(super) struct Workload {
@@ -132,7 +133,6 @@ pub(super) fn still_wanted(controller: &Value, stopped: &[&Pod]) -> usize {
         return 0;
     }
 
-    let number = |value: &Value| value.as_u64().and_then(|number| usize::try_from(number).ok());
     let replicas = number(&spec["replicas"]).unwrap_or(1);
     let wanted = match text(&controller["kind"]) {
         "Job" => {
@@ -147,13 +147,33 @@ pub(super) fn still_wanted(controller: &Value, stopped: &[&Pod]) -> usize {
         }
         "StatefulSet" => {
             let start = number(&spec["ordinals"]["start"]).unwrap_or(0);
-            let ordinals =
-                stopped.iter().filter_map(|pod| pod.name().rsplit('-').next()?.parse::<usize>().ok());
+            let ordinals = stopped.iter().filter_map(|pod| ordinal(pod));
             ordinals.filter(|ordinal| (start..start + replicas).contains(ordinal)).count()
         }
         _ => replicas,
     };
     wanted.min(stopped.len())
+}
+
+/// The name of the replica that an ordered StatefulSet would wait for before it replaces `pod`. `pods` are those of
+/// its namespace.
+pub(super) fn unready_predecessor(controller: &Value, pod: &Pod, pods: &[Pod]) -> Option<String> {
+    let spec = &controller["spec"];
+    if spec["podManagementPolicy"] != "OrderedReady" || still_wanted(controller, &[pod]) == 0 {
+        return None;
+    }
+
+    let earlier = number(&spec["ordinals"]["start"]).unwrap_or(0)..ordinal(pod)?;
+    let mut names = earlier.map(|ordinal| format!("{}-{ordinal}", text(&controller["metadata"]["name"])));
+    names.find(|name| !pods.iter().any(|other| other.name() == name && is_healthy(other)))
+}
+
+fn ordinal(pod: &Pod) -> Option<usize> {
+    pod.name().rsplit('-').next()?.parse().ok()
+}
+
+fn number(value: &Value) -> Option<usize> {
+    usize::try_from(value.as_u64()?).ok()
 }
 
 fn controller_kinds() -> [(&'static str, Target); 7] {

@@ -34,10 +34,19 @@ pub(super) struct Group<'a> {
     pub leaving: &'a [Pod],
 }
 
+/// What a search looks for.
+#[derive(Clone, Copy)]
+enum Goal<'a> {
+    Node(&'a str),
+    /// Up to this many nodes, in the scheduler's order.
+    Best(usize),
+}
+
 /// The result of a search.
 #[derive(Default)]
 pub(super) struct Choice {
-    pub node: Option<String>,
+    /// The nodes that fit, the best first.
+    pub nodes: Vec<String>,
     /// Why nodes that the scheduler chose cannot get an image.
     pub missing_images: Vec<String>,
     other_reasons: Vec<String>,
@@ -81,9 +90,9 @@ pub(super) async fn target(
     let leaving = inventory.running(volumes);
     let group =
         Group { source: volumes[0].node().unwrap_or_default(), workloads, volumes, leaving: &leaving };
-    let choice = group.search(trials, inventory, to, accept).await?;
+    let choice = group.search(trials, inventory, to.map_or(Goal::Best(1), Goal::Node), accept).await?;
     let summary = to.map_or_else(|| "no other node fits".to_owned(), |node| format!("{node} does not fit"));
-    choice.node.clone().ok_or_else(|| anyhow!("{summary}{}", choice.reasons()))
+    choice.nodes.first().cloned().ok_or_else(|| anyhow!("{summary}{}", choice.reasons()))
 }
 
 impl Choice {
@@ -99,18 +108,17 @@ impl Choice {
 }
 
 impl Group<'_> {
-    /// Finds any node but the source.
-    pub(super) async fn choose(&self, trials: &Trials<'_>, inventory: &Inventory) -> Result<Choice> {
-        self.search(trials, inventory, None, async |_| Ok(())).await
-    }
-
     async fn search(
         &self,
         scheduler: &impl Scheduler,
         inventory: &Inventory,
-        to: Option<&str>,
+        goal: Goal<'_>,
         accept: impl AsyncFn(&str) -> Result<()>,
     ) -> Result<Choice> {
+        let (to, count) = match goal {
+            Goal::Node(name) => (Some(name), 1),
+            Goal::Best(count) => (None, count),
+        };
         let peers = Peers::new(inventory, self);
         let stand_ins = StandIn::all(&self.workloads, &peers);
         let avoided = Vec::from_iter(self.workloads.iter().map(|workload| peers.avoided(workload)));
@@ -130,16 +138,16 @@ impl Group<'_> {
 
         // Volumes that no known workload names go by the nodes' names, so that those of an idle operator stay together.
         let is_unused = self.workloads.iter().all(|workload| workload.spec().containers.is_empty());
-        while choice.node.is_none() && !candidates.is_empty() {
+        while choice.nodes.len() < count && !candidates.is_empty() {
             let offered = if is_unused { &candidates[..1] } else { &candidates[..] };
             let tried = try_nodes(scheduler, inventory, &stand_ins, offered.to_vec(), &mut choice).await?;
             candidates.retain(|node| !tried.contains(node));
 
-            if let Some(node) = &choice.node
+            if let Some(node) = choice.nodes.last().filter(|node| tried.contains(&node.as_str()))
                 && let Err(error) = accept(node).await
             {
                 choice.other_reasons.push(format!("{error:#}"));
-                choice.node = None;
+                choice.nodes.pop();
             }
         }
         Ok(choice)
@@ -233,6 +241,6 @@ async fn try_nodes<'a>(
     }
 
     scheduler.remove(&held).await?;
-    choice.node = (fitting == stand_ins.len()).then(|| nodes[0].to_owned());
+    choice.nodes.extend((fitting == stand_ins.len()).then(|| nodes[0].to_owned()));
     Ok(nodes)
 }

@@ -149,7 +149,10 @@ impl<'a> Peers<'a> {
                         .flatten()
                         .any(|toleration| api::node::tolerates(toleration, taint))
             });
-            let is_eligible = (is_tolerated || rule.node_taints_policy.as_deref() != Some("Honor"))
+            let is_labelled =
+                spread(workload, "DoNotSchedule").all(|other| labels(node).contains_key(&other.topology_key));
+            let is_eligible = is_labelled
+                && (is_tolerated || rule.node_taints_policy.as_deref() != Some("Honor"))
                 && (api::node::admits(spec, node.name(), labels(node))
                     || rule.node_affinity_policy.as_deref() == Some("Ignore"));
             labels(node).get(&rule.topology_key).filter(|_| is_eligible).cloned()

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::super::inventory::{Inventory, uses_any};
 use super::super::journal::{Journal, Phase};
 use super::super::workload::{Workload, owner};
-use super::{Group, Trials};
+use super::{Goal, Group, Trials};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::{self, Pace};
@@ -18,6 +18,9 @@ use crate::node::Host;
 use crate::progress::{Progress, Timeout};
 
 const MAX_PARALLEL_TRIALS: usize = 8;
+/// No volume ties a replacement to its stand-in's node, so the scheduler's next choices need the images too. The bound
+/// keeps a large cluster from pulling every image on every node.
+const SPARE_NODES: usize = 2;
 
 /// The checks of workloads that are to leave `source`. The caller holds this host's lock for moves.
 pub(in super::super) struct Rehearsal<'a> {
@@ -51,7 +54,7 @@ impl Rehearsal<'_> {
                     volumes: &[],
                     leaving: pods,
                 };
-                group.choose(trials, inventory).await
+                group.search(trials, inventory, Goal::Best(alike.len() + SPARE_NODES), async |_| Ok(())).await
             });
             stream::iter(searches).buffered(MAX_PARALLEL_TRIALS).try_collect::<Vec<_>>().await
         });
@@ -65,7 +68,7 @@ impl Rehearsal<'_> {
                 "the pod {key} might not start again{}",
                 choice.reasons()
             );
-            if choice.node.is_none() {
+            if choice.nodes.is_empty() {
                 let warning = format!("Warning: no other node can run the pod {key} now{}", choice.reasons());
                 Progress::new(timeout).note(&warning);
                 waiting.extend(alike.iter().copied().cloned());

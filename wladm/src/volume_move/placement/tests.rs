@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use serde_json::{Value, json};
 
 use super::super::journal::Journal;
-use super::super::workload::still_wanted;
+use super::super::workload::{still_wanted, unready_predecessor};
 use super::*;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -15,9 +15,10 @@ const ONE: &str = "volumes: [{name: a, persistentVolumeClaim: {claimName: data-1
 const BOTH: &str = "volumes: [{name: a, persistentVolumeClaim: {claimName: data-1}}, \
                     {name: b, persistentVolumeClaim: {claimName: data-2}}]";
 
-/// Takes the first node that it is offered. The image `rare` is only on w3.
+/// Takes the first node that it is offered, starting with its favourite. The image `rare` is only on w3.
 #[derive(Default)]
 struct FirstFit {
+    favourite: Option<&'static str>,
     specs: RefCell<Vec<Value>>,
     removed: RefCell<usize>,
 }
@@ -25,7 +26,8 @@ struct FirstFit {
 impl Scheduler for FirstFit {
     async fn place(&self, stand_in: &StandIn<'_>, excluded: &[&str]) -> Result<(Pod, Verdict)> {
         let spec = stand_in.spec(excluded);
-        let node = ["w1", "w2", "w3"].into_iter().find(|node| !excluded.contains(node)).unwrap().to_owned();
+        let mut nodes = self.favourite.into_iter().chain(["w1", "w2", "w3"]);
+        let node = nodes.find(|node| !excluded.contains(node)).unwrap().to_owned();
         let lacks = node != "w3" && spec["containers"].to_string().contains("rare");
         self.specs.borrow_mut().push(spec);
         let verdict =
@@ -84,9 +86,10 @@ fn search(inventory: &Inventory, to: Option<&str>) -> (String, Vec<Value>) {
     let group = Group { source: "w1", workloads: inventory.workloads(volumes), volumes, leaving };
     let scheduler = FirstFit::default();
 
-    let choice = group.search(&scheduler, inventory, to, async |_| Ok(())).now_or_never().unwrap().unwrap();
+    let goal = to.map_or(Goal::Best(1), Goal::Node);
+    let choice = group.search(&scheduler, inventory, goal, async |_| Ok(())).now_or_never().unwrap().unwrap();
     assert_eq!(scheduler.removed.take(), scheduler.specs.borrow().len());
-    (choice.node.clone().unwrap_or_else(|| choice.reasons()), scheduler.specs.take())
+    (choice.nodes.first().cloned().unwrap_or_else(|| choice.reasons()), scheduler.specs.take())
 }
 
 #[test]
@@ -163,6 +166,36 @@ fn rules_that_depend_on_a_pods_identity_exclude_nodes() {
 }
 
 #[test]
+fn a_node_without_the_label_of_one_spread_counts_for_none() {
+    let rules = ["host", "zone"].map(|key| {
+        format!("{{maxSkew: 1, topologyKey: {key}, whenUnsatisfiable: DoNotSchedule, labelSelector: {{matchLabels: {{app: db}}}}}}")
+    });
+    let own = format!("nodeName: w1, {ONE}, topologySpreadConstraints: [{}]", rules.join(", "));
+    let mut inventory =
+        cluster(&[pod("db-0", &own), pod("db-1", "nodeName: w2"), pod("db-2", "nodeName: w3")]);
+    assert!(search(&inventory, None).0.ends_with("topology spread"));
+
+    inventory.nodes[0].metadata.labels.as_mut().unwrap().remove("zone");
+    assert_eq!(search(&inventory, None).0, "w2");
+}
+
+#[test]
+fn a_pod_without_a_volume_needs_its_image_on_each_likely_node() {
+    let mut inventory = cluster(&[pod("web", "nodeName: w1, containers: [{name: c, image: rare}]")]);
+    inventory.volumes.clear();
+    let workloads = vec![Workload::of_pod(&inventory.pods[0])];
+    let group = Group { source: "w1", workloads, volumes: &[], leaving: &inventory.pods };
+
+    for (count, missing) in [(1, 0), (3, 1)] {
+        let scheduler = FirstFit { favourite: Some("w3"), ..FirstFit::default() };
+        let search = group.search(&scheduler, &inventory, Goal::Best(count), async |_| Ok(()));
+        let choice = search.now_or_never().unwrap().unwrap();
+        assert_eq!(choice.nodes, ["w3"]);
+        assert_eq!(choice.missing_images.len(), missing);
+    }
+}
+
+#[test]
 fn a_stand_in_is_neither_repelled_nor_attracted_by_the_pods_that_leave() {
     let inventory = cluster(&[
         pod("db-0", &format!("nodeName: w1, {ONE}, {}", rule("podAntiAffinity", "zone", "db"))),
@@ -224,5 +257,22 @@ fn only_pods_that_a_controller_will_replace_are_awaited() {
         ("{kind: Job, status: {conditions: [{type: FailureTarget, status: 'True'}]}}", 0),
     ] {
         assert_eq!(still_wanted(&yaml(controller), &Vec::from_iter(&stopped)), wanted, "{controller}");
+    }
+}
+
+#[test]
+fn an_ordered_stateful_set_replaces_no_pod_after_an_unready_one() {
+    let mut ready = pod("db-1", "");
+    ready["status"] = yaml("conditions: [{type: Ready, status: 'True'}]");
+    let pods = cluster(&[pod("db-0", ""), ready, pod("db-2", "")]).pods;
+
+    for (spec, awaited) in [
+        ("podManagementPolicy: OrderedReady, replicas: 3", Some("db-0")),
+        ("podManagementPolicy: OrderedReady, replicas: 3, ordinals: {start: 1}", None),
+        ("podManagementPolicy: OrderedReady, replicas: 2", None),
+        ("podManagementPolicy: Parallel, replicas: 3", None),
+    ] {
+        let set = yaml(&format!("{{kind: StatefulSet, metadata: {{name: db}}, spec: {{{spec}}}}}"));
+        assert_eq!(unready_predecessor(&set, &pods[2], &pods).as_deref(), awaited, "{spec}");
     }
 }
