@@ -60,7 +60,7 @@ pub(super) fn isolated(mut server: Service) -> Service {
 }
 
 /// Keeps the restored objects from ordering anything about data.
-pub(crate) async fn distrust(client: &Client) -> Result<()> {
+async fn distrust(client: &Client) -> Result<()> {
     mark_all(client).await?;
 
     // The move has gone on since, so ending it from this phase could install an old copy or discard the current one.

@@ -47,13 +47,10 @@ impl RestorePlan {
         let host = &mut self.host;
         setup::start_runtime(host, progress)?;
         progress.show("Starting the store and the API server");
-        host.supervisor
-            .start(&[Component::Store, Component::Apiserver].map(|one| services::component(host, one)))?;
+        host.supervisor.start(&[services::component(host, Component::Store)])?;
         progress.until("Recording the restore in the store", async || exchange::publish(host).await).await?;
+        restored::start_api_server(host, progress).await?;
         let client = setup::own_api_server(host, progress).await?;
-        progress
-            .until("Marking the volumes as unverified", async || restored::distrust(&client).await)
-            .await?;
         ensure_own_name(&client, host, &self.journal.former).await?;
         let heartbeat = heartbeat(&client, host).await?;
         progress
