@@ -75,11 +75,12 @@ pub(super) async fn change(wanted: &HostSettings, progress: &mut Progress) -> Re
     let _lock = node::lock()?;
     data_move::settle(&Host::open()?)?;
     let before = Host::open()?;
+    // An interrupted change has no pods to wait for, and may have no API.
     let healthy = match DataMove::find(&before)? {
-        _ if before.settings.witness => Some(Vec::new()),
-        None => Some(healthy_pods(&before.connect().await?, &before.machine.name).await?),
-        // An interrupted change has stopped the pods already, and may have no API.
-        Some(_) => None,
+        None if !before.settings.witness => {
+            healthy_pods(&before.connect().await?, &before.machine.name).await?
+        }
+        _ => Vec::new(),
     };
 
     let mut outcome = stop_and_copy(&before, wanted, progress).await;
@@ -107,16 +108,7 @@ pub(super) async fn change(wanted: &HostSettings, progress: &mut Progress) -> Re
     outcome?;
 
     // Otherwise the next host would stop the other replicas, even of workloads without a budget.
-    if let Some(healthy) = healthy {
-        return wait_for_pods(&host, &healthy, progress).await.context("the change is complete on this host");
-    }
-
-    // A pod that does not become ready may have been broken before the change.
-    let all = eviction::pods_of(&host.connect().await?, &host.machine.name).await?;
-    if let Err(error) = wait_for_pods(&host, &all, progress).await {
-        progress.note(&format!("Warning: {error:#}"));
-    }
-    Ok(())
+    wait_for_pods(&host, &healthy, progress).await.context("the change is complete on this host")
 }
 
 async fn healthy_pods(client: &Client, node: &str) -> Result<Vec<Pod>> {
