@@ -20,7 +20,7 @@ use super::catalog::{self, INCOMPLETE, Name, VOLUMES};
 use super::store_binary::{self, StoreBinary};
 use super::volumes::{self, Entry, Transfers};
 use super::{encryption, framing};
-use crate::node::{Host, members};
+use crate::node::{Host, data_links, members};
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
 /// The age from which an empty temporary file has no writer that is about to lock it.
@@ -134,7 +134,13 @@ impl PartialArchive {
             let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
             file.lock().map(|()| file)
         };
-        let file = begin().with_context(|| format!("cannot write to {}", directory.display()))?;
+        let file = begin();
+        if file.is_err() && output.is_none() {
+            // The link to a missing disk fails as "File exists".
+            data_links::ensure_present(host)?;
+        }
+
+        let file = file.with_context(|| format!("cannot write to {}", directory.display()))?;
         let name = output.is_none_or(is_directory).then_some(name);
         Ok(Self { host: host.clone(), manifest, path, name, partial, file })
     }

@@ -317,3 +317,14 @@ fn old_data_is_set_aside_whole_and_never_under_a_running_member() {
         assert!(kept.iter().any(|path| path.exists()) && !host.path(log).join("1.wal").exists());
     }
 }
+
+#[test]
+fn a_backup_names_a_missing_data_disk() {
+    let (_root, mut host) = host();
+    host.settings.data_dir = Some("/disk".into());
+    crate::node::data_links::create(&host).unwrap();
+    fs::rename(host.path("/disk"), host.path("/unmounted")).unwrap();
+
+    let error = PartialArchive::new(&host, "manual", None).err().unwrap();
+    assert!(error.to_string().contains("the data disk is missing"), "{error:#}");
+}
