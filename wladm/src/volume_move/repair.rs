@@ -87,7 +87,10 @@ impl<'a> Repairer<'a> {
         let mut rounds = 0..MAX_ROUNDS;
         while has_work(&survey) && rounds.next().is_some() {
             for volume in &survey.volumes {
-                if let Err(error) = self.repair(&survey, volume, &notify).await {
+                // An earlier round's failure is tried again, and would be printed twice.
+                if let Err(error) = self.repair(&survey, volume, &notify).await
+                    && rounds.is_empty()
+                {
                     notify(&format!("Cannot repair {} yet: {error:#}", volume.label()));
                 }
             }
