@@ -24,6 +24,14 @@ impl Comparison {
         self.changed.is_empty() && self.removed.is_empty()
     }
 
+    /// Whether more differs than the fields that the server sets.
+    pub(super) fn has_ownable_fields(&self) -> bool {
+        let mut fields = self.changed.clone();
+        fields.add(self.removed.clone());
+        fields.strip();
+        !fields.is_empty()
+    }
+
     /// Adds the differences below a path element.
     fn insert(&mut self, element: impl Fn() -> String, inner: Self) {
         self.has_keyless_item |= inner.has_keyless_item;

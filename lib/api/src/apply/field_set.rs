@@ -110,6 +110,22 @@ impl FieldSet {
         }
     }
 
+    /// Edits a `FieldsV1` so that it owns the whole of each atomic map or list of which it owned a part.
+    pub(super) fn collapse_atomic(fields: &mut Value, kind: &Type) {
+        for (element, inner) in fields.as_object_mut().into_iter().flatten() {
+            let member = match (element.strip_prefix("f:"), &kind.shape) {
+                (Some(name), _) => kind.member(name),
+                (None, Shape::List(list)) => Some(&list.item),
+                (None, _) => None,
+            };
+            match member {
+                Some(member) if member.atomic => *inner = Map::new().into(),
+                Some(member) => Self::collapse_atomic(inner, member),
+                None => {}
+            }
+        }
+    }
+
     /// Encodes the set as `FieldsV1`.
     pub(super) fn render(self) -> Value {
         let mut fields = Map::new();

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use super::Manager;
 use super::field_set::FieldSet;
+use crate::Schema;
 use crate::json::JsonExt;
 use crate::limits::clipped;
 
@@ -152,13 +153,32 @@ pub(super) fn is_reset(fields: &Value) -> bool {
 
 /// Whether managedFields is non-empty and every entry can be decoded.
 pub(super) fn is_valid(fields: &Value) -> bool {
-    let is_entry = |entry: &Value| {
-        matches!(entry["operation"].as_str(), Some("Apply" | "Update"))
-            && entry["apiVersion"].as_str().is_some_and(|version| !version.is_empty())
-            && entry["fieldsType"] == "FieldsV1"
-            && FieldSet::is_valid(&entry["fieldsV1"])
-    };
-    fields.as_array().is_some_and(|entries| !entries.is_empty() && entries.iter().all(is_entry))
+    !fields.items().is_empty() && managed_fields_error(fields).is_none()
+}
+
+/// Why managedFields cannot be decoded, if they cannot (upstream's `ValidateManagedFields`).
+pub fn managed_fields_error(fields: &Value) -> Option<&'static str> {
+    fields.items().iter().find_map(|entry| match () {
+        () if !matches!(entry["operation"].str(), "Apply" | "Update") => {
+            Some("operation must be `Apply` or `Update`")
+        }
+        () if entry["apiVersion"].str().is_empty() => Some("apiVersion must not be empty"),
+        () if entry["fieldsType"] != "FieldsV1" => Some("fieldsType must be `FieldsV1`"),
+        () if !FieldSet::is_valid(&entry["fieldsV1"]) => {
+            Some("fieldsV1 has a key that is not a path element")
+        }
+        () => None,
+    })
+}
+
+/// Adapts managedFields to the present schema of each entry's version (`ReconcileFieldSetWithSchema`).
+pub(super) fn reconcile<'s>(fields: &mut Value, schema_of: impl Fn(&str) -> &'s Schema) {
+    for entry in fields.as_array_mut().into_iter().flatten() {
+        let schema = schema_of(entry["apiVersion"].str());
+        if let Some(fields) = entry.get_mut("fieldsV1") {
+            FieldSet::collapse_atomic(fields, &schema.root);
+        }
+    }
 }
 
 /// Decodes managedFields. If a manager has several entries, the last wins.

@@ -32,8 +32,10 @@ pub(super) fn merge(old: Option<Value>, config: &Value, kind: &Type) -> Value {
 
 /// Merges associative lists. Items in the configuration take its order; the others stay near their neighbours.
 fn merge_lists(old: Vec<Value>, config: &[Value], list: &List) -> Value {
+    // An item that was stored before its CRD gave the list keys may lack them, and must stay.
+    let key = |at: usize, item: &Value| element(list, item).unwrap_or_else(|| format!("i:{at}"));
     let (old, mut old_items): (Vec<_>, Vec<_>) =
-        old.into_iter().filter_map(|item| Some((element(list, &item)?, Some(item)))).unzip();
+        old.into_iter().enumerate().map(|(at, item)| (key(at, &item), Some(item))).unzip();
     let config: Vec<_> = config.iter().filter_map(|item| Some((element(list, item)?, item))).collect();
     let positions: BTreeMap<_, _> = old.iter().zip(0usize..).collect();
     let config_keys: BTreeSet<_> = config.iter().map(|(key, _)| key).collect();

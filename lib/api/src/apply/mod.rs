@@ -10,11 +10,11 @@ mod field_set;
 mod last_applied;
 mod managed_fields;
 mod merge;
+mod prune;
 mod reset_fields;
 mod scale;
 mod validate;
-
-use std::borrow::Cow;
+mod versions;
 
 use serde_json::Value;
 use thiserror::Error;
@@ -25,10 +25,15 @@ pub use crate::compat::{misfit, unreadable};
 use compare::{Comparison, difference};
 pub use empty_lists::blank_lists;
 use field_set::FieldSet;
+pub use managed_fields::managed_fields_error;
 use managed_fields::{Entry, Operation};
 pub use reset_fields::keeps_metadata;
-pub use scale::{scale_owners, workload_owners};
+pub use scale::{
+    scale_owners, scale_owners_across_versions, workload_owners, workload_owners_across_versions,
+};
 pub use validate::{conversion_error, unstructured_error};
+pub use versions::{Converted, Converter};
+use versions::{SingleVersion, Versions, immediately};
 
 /// The maximum number of conflicts in one error.
 const MAX_CONFLICTS: usize = 1000;
@@ -76,6 +81,19 @@ impl ApplyError {
 /// Records in `new.metadata.managedFields` the fields that a create or update changed (`FieldManager.Update`). `old` is
 /// the stored object. The managedFields that the client sent in `new` are used only if they are valid.
 pub fn track_update(schema: &Schema, old: Option<&Value>, new: &mut Value, manager: &Manager<'_>) {
+    immediately(track_update_across_versions(schema, old, new, manager, &SingleVersion));
+}
+
+/// Like [`track_update`], for an object that may have managers in other versions. If a conversion fails, they lose only
+/// the paths that changed in the written version.
+pub async fn track_update_across_versions(
+    schema: &Schema,
+    old: Option<&Value>,
+    new: &mut Value,
+    manager: &Manager<'_>,
+    converter: &dyn Converter,
+) {
+    let versions = Versions { schema, manager, converter };
     let sent = managed_fields::take(new);
     // Clients may edit managedFields, but not through a subresource; clearing them stops the tracking.
     let may_edit = manager.subresource.is_empty();
@@ -87,7 +105,7 @@ pub fn track_update(schema: &Schema, old: Option<&Value>, new: &mut Value, manag
             if sent.as_ref() == stored { sent } else { stored.cloned() }
         }
     };
-    let Some(known) = known.or(old.is_none().then_some(Value::Null)) else {
+    let Some(mut known) = known.or(old.is_none().then_some(Value::Null)) else {
         return blank_lists(new, &schema.root);
     };
     let empty = if old.is_none() { schema.root.zero() } else { Value::Null };
@@ -97,13 +115,23 @@ pub fn track_update(schema: &Schema, old: Option<&Value>, new: &mut Value, manag
     if difference.is_empty() || difference.has_keyless_item {
         return managed_fields::put(new, known);
     }
-    let mut applied = Entry::new(manager, Operation::Update, difference.changed);
+
+    if schema.revision != 0 {
+        managed_fields::reconcile(&mut known, |version| versions.schema_of(version));
+    }
     let mut entries = managed_fields::parse_for_update(known);
+    let converted = match old {
+        Some(old) => versions.compare(&entries, [old, new], &difference).await.unwrap_or_default(),
+        None => Default::default(),
+    };
     for entry in &mut entries {
-        entry.subtract(&applied.fields);
-        entry.subtract(&difference.removed);
+        let Comparison { changed, removed, .. } = converted.get(&entry.api_version).unwrap_or(&difference);
+        entry.subtract(changed);
+        entry.subtract(removed);
     }
     entries.retain(|entry| !entry.is_empty());
+
+    let mut applied = Entry::new(manager, Operation::Update, difference.changed);
     applied.fields.strip();
     if !applied.is_empty() {
         match entries.iter_mut().find(|entry| entry.is_same_manager(&applied)) {
@@ -127,21 +155,31 @@ pub fn apply(
     manager: &Manager<'_>,
     force: bool,
 ) -> Result<Value, ApplyError> {
+    immediately(apply_across_versions(schema, live, config, manager, force, &SingleVersion))
+}
+
+/// Like [`apply`], for an object that may have managers in other versions. A failed conversion is
+/// [`ApplyError::Invalid`].
+pub async fn apply_across_versions(
+    schema: &Schema,
+    live: Option<&Value>,
+    config: &Value,
+    manager: &Manager<'_>,
+    force: bool,
+    converter: &dyn Converter,
+) -> Result<Value, ApplyError> {
+    let versions = Versions { schema, manager, converter };
     validate::validate_config(schema, config).map_err(ApplyError::Invalid)?;
-    let result = merge_and_own(schema, live, config, manager, force, &FieldSet::default());
+    let result = merge_and_own(versions, live, config, force, &FieldSet::default()).await;
     if manager.name != "kubectl" {
         return result;
     }
     // When kubectl migrates from client-side apply, it may take over the fields in the annotation.
     let mut object = match (result, live) {
-        (Err(ApplyError::Conflicts(_)), Some(live)) => merge_and_own(
-            schema,
-            Some(live),
-            config,
-            manager,
-            false,
-            &last_applied::unchanged_fields(schema, live),
-        )?,
+        (Err(ApplyError::Conflicts(_)), Some(live)) => {
+            merge_and_own(versions, Some(live), config, false, &last_applied::unchanged_fields(schema, live))
+                .await?
+        }
         (result, _) => result?,
     };
     last_applied::update(&mut object, config);
@@ -167,17 +205,21 @@ pub fn fits(schema: &Schema, object: &Value) -> bool {
 }
 
 /// Merges a configuration and updates ownership. The manager may take the `claimed` fields without `force`.
-fn merge_and_own(
-    schema: &Schema,
+async fn merge_and_own(
+    versions: Versions<'_>,
     live: Option<&Value>,
     config: &Value,
-    manager: &Manager<'_>,
     force: bool,
     claimed: &FieldSet,
 ) -> Result<Value, ApplyError> {
+    let Versions { schema, manager, .. } = versions;
     let root = &schema.root;
     let mut base = live.map_or_else(|| root.zero(), Value::clone);
-    let mut entries = managed_fields::take(&mut base).as_ref().map(managed_fields::parse).unwrap_or_default();
+    let mut known = managed_fields::take(&mut base).unwrap_or_default();
+    if schema.source.is_some() {
+        managed_fields::reconcile(&mut known, |version| versions.schema_of(version));
+    }
+    let mut entries = managed_fields::parse(&known);
     if entries.is_empty() && live.is_some() {
         entries.extend(before_first_apply(schema, &base, manager));
     }
@@ -188,15 +230,19 @@ fn merge_and_own(
 
     let mut merged = merge::merge(Some(base.clone()), config, root);
     if let Some(last) = &last {
-        merged = prune(merged, &last.fields, &entry.fields, &entries, schema);
+        let pruned = prune::prune(merged, config, [last, &entry], &entries, versions).await;
+        merged = pruned.map_err(|why| ApplyError::Invalid(format!("failed to prune fields: {why}")))?;
     }
-    let Comparison { changed, removed, .. } =
-        difference(&base, &merged, root).without_reset_fields(schema, manager.subresource);
+
+    let difference = difference(&base, &merged, root).without_reset_fields(schema, manager.subresource);
+    let converted =
+        versions.compare(&entries, [&base, &merged], &difference).await.map_err(ApplyError::Invalid)?;
     let mut conflicts = Vec::new();
     for other in &mut entries {
-        let mut lost = other.fields.intersection(&changed);
+        let Comparison { changed, removed, .. } = converted.get(&other.api_version).unwrap_or(&difference);
+        let mut lost = other.fields.intersection(changed);
         other.fields.subtract(&lost);
-        other.fields.subtract(&removed);
+        other.fields.subtract(removed);
         lost.subtract(claimed);
         if !force && !lost.is_empty() {
             let message = format!("conflict with {}", other.describe());
@@ -228,31 +274,6 @@ fn before_first_apply(schema: &Schema, live: &Value, manager: &Manager<'_>) -> O
     fields.strip();
     let manager = Manager { name: "before-first-apply", ..manager.clone() };
     (!fields.is_empty()).then(|| Entry::new(&manager, Operation::Update, fields))
-}
-
-/// Prunes the fields that the manager applied last time, omits now, and no other manager owns.
-fn prune(merged: Value, last: &FieldSet, applied: &FieldSet, others: &[Entry], schema: &Schema) -> Value {
-    let mut dropped = last.clone();
-    dropped.subtract(applied);
-    if dropped.is_empty() {
-        return merged;
-    }
-    let root = &schema.root;
-    let last = last.with_named_fields(root);
-    let mut owned = applied.clone();
-    others.iter().for_each(|other| owned.add(other.fields.clone()));
-    let all = FieldSet::of(&merged, root).with_named_fields(root);
-    let pruned =
-        FieldSet::of(&merge::remove(Cow::Borrowed(&merged), &last, root), root).with_named_fields(root);
-    // Add back what any manager owns, then what this manager never applied.
-    let mut removed = all.clone();
-    removed.subtract(&pruned);
-    removed.subtract(&owned.with_named_fields(root));
-    let kept =
-        FieldSet::of(&merge::remove(Cow::Borrowed(&merged), &removed, root), root).with_named_fields(root);
-    let mut removed = all;
-    removed.subtract(&kept);
-    merge::remove(Cow::Owned(merged), &removed.intersection(&last), root)
 }
 
 #[cfg(test)]

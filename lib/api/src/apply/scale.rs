@@ -8,15 +8,20 @@ use serde_json::Value;
 
 use super::field_set::FieldSet;
 use super::managed_fields::{self, Entry};
+use super::versions::{Converter, SingleVersion};
 
 const VERSION: &str = "autoscaling/v1";
 const REPLICAS: &str = "/spec/replicas";
 
 /// The managedFields of a workload's Scale. `replicas` is the JSON pointer to the workload's replicas.
 pub fn scale_owners(workload: &Value, replicas: &str) -> Value {
-    let replicas = FieldSet::at(replicas);
+    scale_owners_across_versions(workload, replicas, &SingleVersion)
+}
+
+/// Like [`scale_owners`], for a kind whose versions may keep the replicas in different fields.
+pub fn scale_owners_across_versions(workload: &Value, replicas: &str, converter: &dyn Converter) -> Value {
     let mut entries = managed_fields::parse(&workload["metadata"]["managedFields"]);
-    entries.retain(|entry| entry.fields.intersection(&replicas) == replicas);
+    entries.retain(|entry| !replicas_of(entry, replicas, converter).intersection(&entry.fields).is_empty());
     for entry in &mut entries {
         entry.api_version = VERSION.to_owned();
         entry.fields = FieldSet::at(REPLICAS);
@@ -26,7 +31,18 @@ pub fn scale_owners(workload: &Value, replicas: &str) -> Value {
 
 /// The managedFields of a workload in `api_version` after a write to its Scale.
 pub fn workload_owners(workload: &Value, scale: &Value, api_version: &str, replicas: &str) -> Value {
-    let (replicas, in_scale) = (FieldSet::at(replicas), FieldSet::at(REPLICAS));
+    workload_owners_across_versions(workload, scale, api_version, replicas, &SingleVersion)
+}
+
+/// Like [`workload_owners`], for a kind whose versions may keep the replicas in different fields.
+pub fn workload_owners_across_versions(
+    workload: &Value,
+    scale: &Value,
+    api_version: &str,
+    replicas: &str,
+    converter: &dyn Converter,
+) -> Value {
+    let in_scale = FieldSet::at(REPLICAS);
     let mut owners = managed_fields::parse(&scale["metadata"]["managedFields"]);
     owners.retain(|entry| entry.fields.intersection(&in_scale) == in_scale);
     let mut owners: IndexMap<_, _> =
@@ -34,6 +50,7 @@ pub fn workload_owners(workload: &Value, scale: &Value, api_version: &str, repli
     let mut entries: Vec<Entry> = Vec::new();
     owners.values_mut().flatten().for_each(|owner| owner.time = None);
     for mut entry in managed_fields::parse(&workload["metadata"]["managedFields"]) {
+        let replicas = replicas_of(&entry, replicas, converter);
         match owners.get_mut(&entry.identity()) {
             Some(owner) if entry.fields.intersection(&replicas) == replicas => *owner = None,
             Some(Some(owner)) => {
@@ -46,10 +63,16 @@ pub fn workload_owners(workload: &Value, scale: &Value, api_version: &str, repli
     }
     entries.extend(owners.into_values().flatten().map(|mut owner| {
         owner.api_version = api_version.to_owned();
-        owner.fields = replicas.clone();
+        owner.fields = FieldSet::at(replicas);
         owner
     }));
     managed_fields::render(entries)
+}
+
+/// The replicas field in an entry's version, or else the one at the pointer `default`.
+fn replicas_of(entry: &Entry, default: &str, converter: &dyn Converter) -> FieldSet {
+    let paths = converter.schema(&entry.api_version).and_then(|schema| schema.scale.as_ref());
+    FieldSet::at(paths.map_or(default, |paths| &paths.spec))
 }
 
 #[cfg(test)]

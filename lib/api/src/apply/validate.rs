@@ -138,7 +138,7 @@ fn check(value: &Value, kind: &Type, walker: &mut Walker) {
             for (key, value) in entries {
                 match kind.member(key) {
                     Some(member) => walker.descend([".", key], |walker| check(value, member, walker)),
-                    None if fields.get().open => {}
+                    None if fields.get().applies_unknown => {}
                     None => {
                         return walker
                             .descend([".", key], |walker| walker.report("field not declared in schema"));

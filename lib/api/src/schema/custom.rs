@@ -10,9 +10,29 @@ use crate::json::JsonExt;
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
+/// Where `x-kubernetes-preserve-unknown-fields` is set, as seen from a node of the schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preserved {
+    Nowhere,
+    /// On an enclosing object.
+    Above,
+    /// On the node, or on the list whose item it is.
+    Here,
+}
+
+impl Preserved {
+    fn at(self, schema: &Value) -> Self {
+        if schema[PRESERVE] == true { Self::Here } else { self }
+    }
+
+    fn for_fields(self) -> Self {
+        if self == Self::Nowhere { self } else { Self::Above }
+    }
+}
+
 pub(super) fn build_schema(schema: &Value) -> Schema {
     Schema {
-        root: build_struct(schema, true),
+        root: build_struct(schema, true, Preserved::Nowhere.at(schema)),
         source: Some(Arc::new(schema.clone())),
         revision: 0,
         rules: Rules::default(),
@@ -21,7 +41,8 @@ pub(super) fn build_schema(schema: &Value) -> Schema {
     }
 }
 
-fn build_type(schema: &Value) -> Type {
+fn build_type(schema: &Value, inherited: Preserved) -> Type {
+    let preserved = inherited.at(schema);
     let flag = |name: &str| schema[name].as_bool().unwrap_or_default();
     if flag("x-kubernetes-int-or-string") {
         return Type::JSON;
@@ -29,7 +50,7 @@ fn build_type(schema: &Value) -> Type {
     match schema["type"].as_str() {
         Some("object") => match &schema["additionalProperties"] {
             Value::Object(_) => {
-                let value = build_type(&schema["additionalProperties"]);
+                let value = build_type(&schema["additionalProperties"], preserved.for_fields());
                 Type {
                     shape: Shape::Map(Box::new(value)),
                     atomic: is_atomic(schema),
@@ -38,9 +59,9 @@ fn build_type(schema: &Value) -> Type {
                 }
             }
             Value::Bool(true) => Type { atomic: is_atomic(schema), ..Type::RAW },
-            _ => build_struct(schema, flag("x-kubernetes-embedded-resource")),
+            _ => build_struct(schema, flag("x-kubernetes-embedded-resource"), preserved),
         },
-        Some("array") => build_list(schema),
+        Some("array") => build_list(schema, preserved),
         _ if flag(PRESERVE) => Type::RAW,
         // Validation checks scalars against the CRD; only server-side apply needs their type here.
         Some("integer" | "number") => Type { spelling: "number", ..Type::JSON },
@@ -55,11 +76,11 @@ fn is_atomic(schema: &Value) -> bool {
 }
 
 /// Builds a struct type. A resource also gets `apiVersion`, `kind` and `metadata`.
-fn build_struct(schema: &Value, resource: bool) -> Type {
+fn build_struct(schema: &Value, resource: bool, preserved: Preserved) -> Type {
     let mut fields = Vec::new();
     for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
         if !resource || !matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
-            fields.push(new_field(name.clone().into(), build_type(schema)));
+            fields.push(new_field(name.clone().into(), build_type(schema, preserved.for_fields())));
         }
     }
     if resource {
@@ -69,10 +90,10 @@ fn build_struct(schema: &Value, resource: bool) -> Type {
         fields.push(new_field("metadata".into(), metadata.root));
     }
     fields.sort_by(|a, b| a.name.cmp(&b.name));
-    let open = schema[PRESERVE].as_bool().unwrap_or_default();
     let fields = Struct {
+        applies_unknown: preserved != Preserved::Nowhere || fields.is_empty(),
         fields: fields.into(),
-        open,
+        open: preserved == Preserved::Here,
         typed: false,
         name: "",
         package: "",
@@ -103,14 +124,15 @@ fn new_field(name: Cow<'static, str>, kind: Type) -> Field {
     }
 }
 
-fn build_list(schema: &Value) -> Type {
+fn build_list(schema: &Value, preserved: Preserved) -> Type {
     let items = &schema["items"];
     let key = |name: &Value| {
         let name = name.as_str()?;
         Some(Key { name: name.to_owned().into(), default: items["properties"][name].get("default").cloned() })
     };
     let keys = schema["x-kubernetes-list-map-keys"].items().iter().filter_map(key).collect();
-    let list = List { item: build_type(items), keys, merge: false, merge_key: None, declared: true };
+    let list =
+        List { item: build_type(items, preserved), keys, merge: false, merge_key: None, declared: true };
     let atomic = !matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map"));
     Type { shape: Shape::List(Box::new(list)), atomic, spelling: "", values: "" }
 }

@@ -30,8 +30,8 @@ pub struct Schema {
     pub root: Type,
     /// A custom resource's `openAPIV3Schema`; `None` for built-in kinds.
     pub source: Option<Arc<Value>>,
-    /// The revision at which a custom kind's definition got this schema: older objects may not fit it. Zero if it
-    /// never had another.
+    /// The revision of the CRD that has this schema, if stored objects may need pruning or defaulting to fit it.
+    /// Otherwise zero.
     pub revision: i64,
     /// The compiled CEL validation rules of a custom resource.
     pub(crate) rules: Rules,
@@ -150,6 +150,8 @@ pub struct Struct {
     pub fields: Box<[Field]>,
     /// Whether unknown fields are preserved.
     pub open: bool,
+    /// Whether an apply may name unknown fields. They are pruned afterwards, unless the struct is `open`.
+    pub(crate) applies_unknown: bool,
     /// Whether it is a built-in type, with Go's rules about types and empty fields.
     pub typed: bool,
     pub(crate) name: &'static str,

@@ -66,6 +66,7 @@ impl Entry {
                 always: (0..fields.len()).filter(|at| fields[*at].always).collect(),
                 fields: fields.into(),
                 open: false,
+                applies_unknown: false,
                 typed: true,
                 name: self.name,
                 package: self.package,
