@@ -25,7 +25,7 @@ pub use blanks::Blanks;
 use path::Path;
 pub use scalar::time_error;
 pub(crate) use syntax::syntax_error;
-use typed::{Seed, State};
+use typed::{Seed, Stage, State};
 
 /// What to do about unknown and duplicate fields: the `fieldValidation` parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,7 +116,8 @@ pub fn yaml(body: &[u8], schema: &Schema, mode: FieldValidation) -> Result<Decod
     if !value.is_object() {
         return Err(unrecognized(syntax::not_an_object(value.to_string().as_bytes())));
     }
-    let mut state = State { strict_errors: Vec::from_iter(duplicates), ..State::default() };
+    let strict_errors = Vec::from_iter(duplicates.map(|error| (Stage::Parsing, error)));
+    let mut state = State { strict_errors, ..State::default() };
     let object = seed(schema, &mut state).deserialize(value);
     match object {
         Ok(object) => state.finish(object, mode),
@@ -125,7 +126,8 @@ pub fn yaml(body: &[u8], schema: &Schema, mode: FieldValidation) -> Result<Decod
 }
 
 /// Normalizes an object that was built in memory, as by a patch, to the form that decoding gives. Returns warnings
-/// about the unknown fields, and the empty lists and maps, that it dropped.
+/// about the unknown fields, and the empty lists and maps, that it dropped. After an error, the object lacks the
+/// malformed values.
 pub fn prune(object: &mut Value, schema: &Schema) -> Result<(Vec<String>, Blanks), DecodeError> {
     prune_with(object, schema, State::default())
 }
@@ -135,11 +137,9 @@ fn prune_with(
     schema: &Schema,
     mut state: State,
 ) -> Result<(Vec<String>, Blanks), DecodeError> {
-    let mut decoded = object.take();
-    in_place::decode(&mut decoded, seed(schema, &mut state))
+    in_place::decode(object, seed(schema, &mut state))
         .map_err(|error| DecodeError::Malformed(state.error.take().unwrap_or_else(|| error.to_string())))?;
-    let finished = state.finish(decoded, FieldValidation::Warn)?;
-    *object = finished.object;
+    let finished = state.finish(Value::Null, FieldValidation::Warn)?;
     Ok((finished.warnings, finished.blanks))
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 
 use crate::limits::clipped;
-use crate::schema::{Field, Shape, Struct, Type};
+use crate::schema::{Field, Shape, Struct, StructRef, Type};
 
 /// A path, as a linked list on the stack.
 pub(super) struct Path<'a> {
@@ -29,6 +29,19 @@ impl Path<'_> {
         steps
     }
 
+    /// In a custom resource, the path of the `ObjectMeta` that this path is in: its own, or an embedded resource's.
+    pub(super) fn enclosing_metadata(&self) -> Option<&Self> {
+        std::iter::successors(Some(self), |path| path.parent).find(|path| {
+            matches!(path.step, Step::Field(fields, field)
+                if !fields.typed && matches!(field.kind.shape, Shape::Struct(StructRef::BuiltIn(_))))
+        })
+    }
+
+    /// Whether the path names a field of the object itself.
+    pub(super) fn is_top_level(&self) -> bool {
+        self.parent.is_some_and(|parent| parent.parent.is_none())
+    }
+
     /// Go's `cannot unmarshal` message for the value at this path.
     pub(super) fn mismatch(&self, found: &str, expected: &str) -> String {
         let mut names = Vec::new();
@@ -44,7 +57,7 @@ impl Path<'_> {
             }
         }
         let expected = go_type(expected, owner.map_or("v1", |owner| owner.package));
-        match owner {
+        let message = match owner {
             Some(owner) => {
                 let field = names.join(".");
                 format!(
@@ -53,6 +66,11 @@ impl Path<'_> {
                 )
             }
             None => format!("json: cannot unmarshal {found} into Go value of type {expected}"),
+        };
+
+        match self.enclosing_metadata().filter(|metadata| !metadata.is_top_level()) {
+            Some(embedded) => format!("{embedded}: Invalid value: {message}"),
+            None => message,
         }
     }
 }

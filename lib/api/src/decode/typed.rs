@@ -1,5 +1,6 @@
 //! The schema-driven decoder: one serde pass over JSON text or a value tree.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -22,11 +23,20 @@ const MAX_FILLED: usize = 100_000;
 pub(super) const TOO_MANY_OMITTED: &str = "the object must omit at most";
 const NO_BOOL_OR_SCHEMA: &str = "boolean or JSON schema expected";
 
+/// The steps in which upstream decodes a custom resource, which order its strict errors.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Parsing,
+    Metadata,
+    Pruning,
+    EmbeddedMetadata,
+}
+
 /// The state of one decoding pass.
 #[derive(Default)]
 pub(super) struct State {
     /// Unknown and duplicate fields, as messages.
-    pub(super) strict_errors: Vec<String>,
+    pub(super) strict_errors: Vec<(Stage, String)>,
     /// The first value of a wrong type.
     pub(super) error: Option<String>,
     /// Set inside raw JSON, where upstream reports no unknown or duplicate fields.
@@ -55,18 +65,21 @@ pub(super) struct Seed<'a> {
 impl State {
     pub(super) fn finish(mut self, object: Value, mode: FieldValidation) -> Result<Decoded, DecodeError> {
         if self.custom {
-            // For custom resources, upstream lists duplicate fields first, then unknown ones by name.
-            self.strict_errors.sort_by_key(|error| error.starts_with("unknown").then(|| error.clone()));
+            // Duplicate fields stay in the order of the body; unknown ones are listed by name.
+            self.strict_errors
+                .sort_by_key(|(stage, error)| (*stage != Stage::Parsing).then(|| (*stage, error.clone())));
         }
+        let strict_errors: Vec<_> = self.strict_errors.into_iter().map(|(_, error)| error).collect();
+
         match (self.error, mode) {
             (Some(message), _) => Err(DecodeError::Malformed(message)),
-            (None, FieldValidation::Strict) if !self.strict_errors.is_empty() => {
-                Err(DecodeError::Strict(self.strict_errors))
+            (None, FieldValidation::Strict) if !strict_errors.is_empty() => {
+                Err(DecodeError::Strict(strict_errors))
             }
             (None, FieldValidation::Ignore) => {
                 Ok(Decoded { object, warnings: Vec::new(), blanks: self.blanks })
             }
-            _ => Ok(Decoded { object, warnings: self.strict_errors, blanks: self.blanks }),
+            _ => Ok(Decoded { object, warnings: strict_errors, blanks: self.blanks }),
         }
     }
 
@@ -79,7 +92,13 @@ impl State {
         if !prefix.is_empty() {
             prefix.push('.');
         }
-        let error = format!("{what} field {:?}", prefix + &clipped(name));
+        let stage = match path.enclosing_metadata() {
+            _ if what == "duplicate" => Stage::Parsing,
+            Some(metadata) if metadata.is_top_level() => Stage::Metadata,
+            Some(_) => Stage::EmbeddedMetadata,
+            None => Stage::Pruning,
+        };
+        let error = (stage, format!("{what} field {:?}", prefix + &clipped(name)));
         if !self.strict_errors.contains(&error) {
             self.strict_errors.push(error);
         }
@@ -344,10 +363,14 @@ fn read_struct<'de, A: MapAccess<'de>>(
 ) -> Result<Value, A::Error> {
     let mut object = Map::new();
     let mut seen = 0u64;
+    let mut pruned = BTreeSet::new();
     while let Some(name) = entries.next_key_seed(NameSeed(fields))? {
         let (at, field) = match name {
             Name::Known(at, field) => (at, field),
             Name::Unknown(name) if fields.open => {
+                if object.contains_key(&name) {
+                    state.report("duplicate", path, &name);
+                }
                 let path = Path { parent: Some(path), step: Step::Key(&name) };
                 let value =
                     entries.next_value_seed(Seed { kind: &Type::RAW, path: &path, state: &mut *state })?;
@@ -356,6 +379,13 @@ fn read_struct<'de, A: MapAccess<'de>>(
             }
             Name::Unknown(name) => {
                 state.report("unknown", path, &name);
+                // Upstream parses a custom resource before it knows which fields to prune.
+                if state.custom
+                    && pruned.len() < MAX_REPORTS
+                    && let Some(name) = pruned.replace(name)
+                {
+                    state.report("duplicate", path, &name);
+                }
                 entries.next_value::<IgnoredAny>()?;
                 continue;
             }

@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
 use super::size::{Part, Size};
+use crate::schema::{Schema, named};
 
 /// Drops non-nullable nulls that have no default, then applies the defaults.
 pub(super) fn prune_and_default(value: &mut Value, schema: &Value) {
@@ -43,6 +45,15 @@ pub(super) fn apply_defaults(object: &mut Value, schema: &Value) {
     Defaulter { sizes, defaults: HashMap::new() }.fill(object, schema, None);
 }
 
+/// Drops unknown fields from an embedded resource's metadata. A CRD's defaults may have them there alone.
+fn prune_metadata(metadata: &mut Value) {
+    static OBJECT_META: LazyLock<Schema> =
+        LazyLock::new(|| named("meta.v1", "ObjectMeta").expect("the table has ObjectMeta"));
+    if let Some(fields) = metadata.as_object_mut() {
+        fields.retain(|name, _| OBJECT_META.root.has_field(name));
+    }
+}
+
 /// The properties of a schema that have a default, each with its own schema.
 type Defaulted<'s> = Rc<[(&'s String, &'s Value)]>;
 
@@ -78,6 +89,9 @@ impl<'s> Defaulter<'s> {
                 }
                 for (name, value) in fields {
                     self.fill(value, field_schema(schema, name), Some(part_of(name)));
+                    if name == "metadata" && schema["x-kubernetes-embedded-resource"] == true {
+                        prune_metadata(value);
+                    }
                 }
             }
             Value::Array(items) => {

@@ -96,10 +96,10 @@ fn encode_schema(fields: &Map<String, Value>) -> Vec<u8> {
     out
 }
 
-/// Encodes gnostic's `Any`, which holds YAML; JSON is valid YAML.
+/// Encodes gnostic's `Any`, which holds YAML.
 fn encode_any(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    put_bytes(&mut out, 2, value.to_string().as_bytes());
+    put_bytes(&mut out, 2, crate::yaml::print(value).as_bytes());
     out
 }
 
@@ -110,8 +110,8 @@ mod tests {
     /// The expected bytes follow from gnostic's field numbers.
     #[test]
     fn definitions_are_written_by_their_numbers() {
-        let json = br#"{"swagger":"2.0","definitions":{"A":{"type":"string","x-b":1}}}"#;
-        let schema = b"\xb2\x01\x08\x0a\x06string\xfa\x01\x0a\x0a\x03x-b\x12\x03\x12\x011";
+        let json = br#"{"swagger":"2.0","definitions":{"A":{"type":"string","x-b":[{"c":12}]}}}"#;
+        let schema = b"\xb2\x01\x08\x0a\x06string\xfa\x01\x11\x0a\x03x-b\x12\x0a\x12\x08- c: 12\n";
         let mut expected = b"\x0a\x032.0\x12\x00\x42\x00\x4a".to_vec();
         let length = u8::try_from(schema.len()).unwrap();
         expected.extend([length + 7, 0x0a, length + 5, 0x0a, 1, b'A', 0x12, length]);

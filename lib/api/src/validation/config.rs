@@ -32,7 +32,7 @@ fn validate_immutable(object: &FieldCursor, old: &Value, fields: &[&str], errs: 
     if !object.field("immutable").is_true() {
         object.field("immutable").forbidden(errs, IMMUTABLE);
     }
-    for field in fields.iter().filter(|field| object.value[**field] != old[**field]) {
+    for field in fields.iter().filter(|field| !object.field(field).is_same_as(&old[**field])) {
         object.field(field).forbidden(errs, IMMUTABLE);
     }
 }

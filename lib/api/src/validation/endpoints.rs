@@ -46,7 +46,7 @@ pub(crate) fn validate_endpoints(_: &str, new: &Value, old: Option<&Value>, errs
         metadata::validate_update(&object, old, errs);
     }
     metadata::validate(&object, dns_subdomain, errs);
-    if old.is_some_and(|old| old["subsets"] == new["subsets"]) {
+    if old.is_some_and(|old| FieldCursor::root(new).field("subsets").is_same_as(&old["subsets"])) {
         return;
     }
     for subset in object.field("subsets").items() {
@@ -81,7 +81,7 @@ pub(crate) fn validate_slice(_: &str, new: &Value, old: Option<&Value>, errs: &m
     metadata::validate(&object, dns_subdomain, errs);
     kind.must_be_one_of(&["FQDN", "IPv4", "IPv6"], errs);
     validate_slice_ports(&object.field("ports"), errs);
-    if old.is_none_or(|old| old["endpoints"] != new["endpoints"]) {
+    if old.is_none_or(|old| !FieldCursor::root(new).field("endpoints").is_same_as(&old["endpoints"])) {
         let endpoints = object.field("endpoints");
         endpoints.max_items(MAX_ENDPOINTS, errs);
         endpoints.items().for_each(|endpoint| validate_slice_endpoint(&endpoint, kind.str(), errs));

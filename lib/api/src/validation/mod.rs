@@ -60,6 +60,7 @@ pub use autoscaling::set_hpa_scale_to_zero;
 pub use formats::{
     config_key, dns_label, dns_subdomain, env_name, label_value, path_segment, qualified_name,
 };
+pub use pem::ca_bundle_error;
 pub use services::families as service_families;
 
 #[allow(deprecated)]

@@ -31,6 +31,20 @@ pub(super) fn decode_blocks(text: &[u8]) -> Vec<Block> {
     found
 }
 
+/// client-go's error for a CA bundle in base64; `None` if it is empty or has a certificate.
+pub fn ca_bundle_error(bundle: &str) -> Option<&'static str> {
+    let blocks = decode_blocks(&STANDARD.decode(bundle).unwrap_or_default());
+    let is_certificate =
+        |block: &Block| block.kind == "CERTIFICATE" && X509Certificate::from_der(&block.bytes).is_ok();
+    match () {
+        () if bundle.is_empty() || blocks.iter().any(is_certificate) => None,
+        () if blocks.is_empty() => {
+            Some("unable to load root certificates: unable to parse bytes as PEM block")
+        }
+        () => Some("unable to load root certificates: no valid certificate authority data seen"),
+    }
+}
+
 /// The error of a PKCS #10 certificate request; `None` if it is well-formed and correctly signed.
 pub(super) fn csr_error(text: &[u8]) -> Option<&'static str> {
     let blocks = decode_blocks(text);

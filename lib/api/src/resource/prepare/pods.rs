@@ -33,6 +33,7 @@ pub(in crate::resource) fn pod(subresource: &str, new: &mut Value, old: Old<'_>)
         }
         ("status", Some(old)) => {
             restore_field(new, old, "metadata", "ownerReferences");
+            restore_field(new, old, "metadata", "deletionTimestamp");
             for field in ["qosClass", "observedGeneration"] {
                 if new["status"][field].is_null() {
                     restore_field(new, old, "status", field);

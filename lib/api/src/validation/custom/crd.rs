@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::super::compare::string_set;
 use super::super::field::{ErrorList, FieldCursor, add_all, is_full};
 use super::super::formats::{dns_1035_label, dns_subdomain};
-use super::super::{metadata, webhooks};
+use super::super::{ca_bundle_error, metadata, webhooks};
 use super::{defaults, internal, keywords, structural, versions};
 use crate::json::JsonExt;
 
@@ -107,7 +107,7 @@ fn validate_spec(spec: &FieldCursor, old: Option<&Value>, errs: &mut ErrorList) 
     if preserves.is_true() && strategy.is_set() && strategy.str() != "None" {
         strategy.invalid(errs, "must be None if spec.preserveUnknownFields is true");
     }
-    validate_conversion(&spec.field("conversion"), errs);
+    validate_conversion(&spec.field("conversion"), old, errs);
 }
 
 /// Whether the schema of a version, or the top-level schema, has defaults.
@@ -202,7 +202,7 @@ fn validate_names(names: &FieldCursor, errs: &mut ErrorList) {
     names.field("categories").items().for_each(|name| validate_label(&name, errs));
 }
 
-fn validate_conversion(conversion: &FieldCursor, errs: &mut ErrorList) {
+fn validate_conversion(conversion: &FieldCursor, old: Option<&Value>, errs: &mut ErrorList) {
     let strategy = conversion.field("strategy");
     if !conversion.is_set() {
         return;
@@ -220,6 +220,7 @@ fn validate_conversion(conversion: &FieldCursor, errs: &mut ErrorList) {
     }
     if client.is_set() {
         webhooks::validate_client_config(&client, errs);
+        validate_ca_bundle(&client.field("caBundle"), old, errs);
     } else {
         client.required(errs, "required when strategy is set to Webhook");
     }
@@ -230,12 +231,24 @@ fn validate_conversion(conversion: &FieldCursor, errs: &mut ErrorList) {
     webhooks::validate_review_versions(&reviews, true, errs);
 }
 
+/// An update may not break the CA bundle of a served kind. A new CRD may have a placeholder, for an injector to replace.
+fn validate_ca_bundle(bundle: &FieldCursor, old: Option<&Value>, errs: &mut ErrorList) {
+    if let Some(old) = old.filter(|old| is_established(old))
+        && ca_bundle_error(old["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"].str()).is_none()
+        && let Some(msg) = ca_bundle_error(bundle.str())
+    {
+        bundle.invalid(errs, msg);
+    }
+}
+
+fn is_established(crd: &Value) -> bool {
+    let mut conditions = crd["status"]["conditions"].items().iter();
+    conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+}
+
 /// The group, names and scope determine the storage path, and so are immutable.
 fn validate_immutable_fields(spec: &FieldCursor, old: &Value, errs: &mut ErrorList) {
-    let conditions = old["status"]["conditions"].items().iter();
-    let is_established = conditions
-        .into_iter()
-        .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+    let is_established = is_established(old);
     let old = &old["spec"];
     if is_established {
         spec.field("scope").immutable(&old["scope"], errs);

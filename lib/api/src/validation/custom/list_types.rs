@@ -59,6 +59,28 @@ fn identity(schema: &Value, item: &Value) -> Value {
     fields.into()
 }
 
+/// Whether a value is unchanged for ratcheting, to which the order of a map list means nothing.
+pub(super) fn is_unchanged(schema: &Value, new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Array(items), Value::Array(before))
+            if schema["x-kubernetes-list-type"] == "map" && items.len() == before.len() =>
+        {
+            let by_key = OldItems::new(schema, Some(old));
+            let is_kept =
+                |item| by_key.get(schema, item).is_some_and(|old| is_unchanged(&schema["items"], item, old));
+            // Items with duplicate keys cannot be correlated.
+            if by_key.0.len() < before.len() { new == old } else { items.iter().all(is_kept) }
+        }
+        (Value::Object(fields), Value::Object(before)) if fields.len() == before.len() => {
+            fields.iter().all(|(name, value)| {
+                let inner = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                before.get(name).is_some_and(|old| is_unchanged(inner, value, old))
+            })
+        }
+        _ => new == old,
+    }
+}
+
 /// The items of an old map list by their keys, to correlate them with new items.
 pub(super) struct OldItems<'o>(HashMap<String, &'o Value>);
 

@@ -51,16 +51,21 @@ pub fn check(
         None => metadata::validate_generic(&object, dns_subdomain, &mut errs),
     }
     let is_status = subresource == "status";
-    if is_status {
-        let (new, old) = (&new["status"], old.map(|old| &old["status"]));
-        value::validate(&schema["properties"]["status"], new, old, &"status", &mut steps, &mut errs);
-    } else {
+    if !is_status {
+        if old.is_some() {
+            value::validate_type_meta(schema, &object, &mut steps, &mut errs);
+        }
         value::validate(schema, new, old, &"", &mut steps, &mut errs);
+    } else if let Some(status) = new.get("status") {
+        let old = old.and_then(|old| old.get("status"));
+        value::validate(&schema["properties"]["status"], status, old, &"status", &mut steps, &mut errs);
     }
     if let Some(paths) = &resource.schema.scale {
         add_all(&mut errs, scale::validate(paths, new, is_status));
     }
-    embedded::validate(&object, schema, &mut errs);
+    if !is_status {
+        embedded::validate(&object, schema, &mut errs);
+    }
     if old.is_none_or(|old| list_types::validate(schema, old).is_empty()) {
         add_all(&mut errs, list_types::validate(schema, new));
     }

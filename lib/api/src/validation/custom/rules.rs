@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::super::field::{ErrorList, FieldCursor, add, is_full};
 use super::super::warnings::MAX_WARNINGS;
 use super::embedded::is_embedded;
-use super::list_types::OldItems;
+use super::list_types::{OldItems, is_unchanged};
 use super::paths;
 use crate::cel::{self, BUDGET, Declared, Environment, Program, RunError, Type, Variables};
 use crate::json::JsonExt;
@@ -119,7 +119,7 @@ impl Rules {
         warn: &mut dyn FnMut(String),
     ) {
         let Some(node) = self.node(schema) else { return };
-        let same = old.map(|old| (new, old));
+        let same = old.map(|old| (schema, new, old));
         let mut evaluator = Evaluator { errs, warn, budget: BUDGET, warnings: 0, unchanged: HashMap::new() };
         evaluator.evaluate(node, &FieldCursor::root(new), schema, old, Correlation { same, is_exact: true });
     }
@@ -143,15 +143,16 @@ pub(super) fn check_default(default: &FieldCursor, schema: &Value, budget: &mut 
 /// The nearest enclosing value that has a counterpart in the old object, for ratcheting.
 #[derive(Clone, Copy)]
 struct Correlation<'v> {
-    same: Option<(&'v Value, &'v Value)>,
+    /// The value's schema, the value, and its counterpart.
+    same: Option<(&'v Value, &'v Value, &'v Value)>,
     /// Whether that is the current value itself.
     is_exact: bool,
 }
 
 impl<'v> Correlation<'v> {
-    fn inside(self, new: &'v Value, old: Option<&'v Value>) -> Self {
+    fn inside(self, schema: &'v Value, new: &'v Value, old: Option<&'v Value>) -> Self {
         match old.filter(|_| self.is_exact) {
-            Some(old) => Self { same: Some((new, old)), is_exact: true },
+            Some(old) => Self { same: Some((schema, new, old)), is_exact: true },
             None => Self { is_exact: false, ..self },
         }
     }
@@ -216,24 +217,17 @@ impl Evaluator<'_> {
                         &cursor.item(index),
                         schema_of_items,
                         old,
-                        unchanged.inside(item, old),
+                        unchanged.inside(schema_of_items, item, old),
                     )
                 })
             }
             Value::Object(fields) => fields.iter().find_map(|(name, value)| {
                 let old = old.and_then(|old| old.get(name));
-                let unchanged = unchanged.inside(value, old);
+                let schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                let unchanged = unchanged.inside(schema, value, old);
                 match (node.fields.get(name), &node.inner) {
-                    (Some(node), _) => {
-                        self.evaluate(node, &cursor.member(name), &schema["properties"][name], old, unchanged)
-                    }
-                    (None, Some(inner)) => self.evaluate(
-                        inner,
-                        &cursor.key(name),
-                        &schema["additionalProperties"],
-                        old,
-                        unchanged,
-                    ),
+                    (Some(node), _) => self.evaluate(node, &cursor.member(name), schema, old, unchanged),
+                    (None, Some(inner)) => self.evaluate(inner, &cursor.key(name), schema, old, unchanged),
                     _ => None,
                 }
             }),
@@ -295,8 +289,11 @@ impl Evaluator<'_> {
             }
         }
         let is_ratcheted = !uses_old
-            && unchanged.same.is_some_and(|(new, old)| {
-                *self.unchanged.entry(std::ptr::from_ref(new)).or_insert_with(|| new == old)
+            && unchanged.same.is_some_and(|(schema, new, old)| {
+                *self
+                    .unchanged
+                    .entry(std::ptr::from_ref(new))
+                    .or_insert_with(|| is_unchanged(schema, new, old))
             });
         if is_ratcheted && self.warnings >= MAX_WARNINGS {
             return Ok(());

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::field::{ErrorList, FieldCursor, add, is_full, too_long_detail};
 use super::formats;
-use super::list_types::OldItems;
+use super::list_types::{OldItems, is_unchanged};
 use super::messages::ErrorBuilder;
 use crate::cel::{self, Pattern};
 use crate::defaults::size::Size;
@@ -41,6 +41,28 @@ pub(super) fn validate(
     if *validator.steps == 0 && !old.is_some_and(|old| differs_in_metadata_only(new, old)) {
         let msg = format!("checking it against the schema takes more than {MAX_STEPS} steps");
         add(validator.errs, || ErrorBuilder { prefix }.error("", Cause::TooMany, None, &msg));
+    }
+}
+
+/// Validates `apiVersion` and `kind` in an update. They are not ratcheted, since conversion gave them to the old object.
+pub(super) fn validate_type_meta(
+    schema: &Value,
+    object: &FieldCursor,
+    steps: &mut u64,
+    errs: &mut ErrorList,
+) {
+    let mut validator = Validator {
+        prefix: &"",
+        errs,
+        steps,
+        is_quiet: false,
+        patterns: HashMap::new(),
+        enums: HashMap::new(),
+    };
+    for name in ["apiVersion", "kind"] {
+        if let Some(schema) = schema["properties"].get(name) {
+            validator.check_value(&object.member(name), schema, None);
+        }
     }
 }
 
@@ -132,6 +154,7 @@ impl<'s> Validator<'_, 's> {
             }
             return tally;
         }
+        let known_errors = self.errs.len();
         let given = type_of(value);
         let is_valid = types.is_empty()
             || types.contains(&given)
@@ -154,6 +177,11 @@ impl<'s> Validator<'_, 's> {
             && !self.is_in_enum(value, schema, choices)
         {
             self.report(&mut tally, |error| error.not_supported(cursor, choices));
+        }
+
+        if tally.errors > 0 && old.is_some_and(|old| is_unchanged(schema, value, old)) {
+            self.errs.truncate(known_errors);
+            tally.errors = 0;
         }
         tally.matches += 3;
         tally

@@ -1,3 +1,4 @@
 //! Tests that span the validation modules.
 
+mod custom;
 mod extreme;
