@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::error::{Error, OBJECT_FORMATS};
 use crate::registry::meta;
 use crate::request::Request;
+use crate::storage::is_custom;
 
 /// The group, version, kind and schema that a body must have.
 #[derive(Clone, Copy, Debug)]
@@ -169,6 +170,11 @@ pub(super) fn check_named(expected: &Expected<'_>, object: &Value) -> Result<(),
     Err(Error::invalid_kind(&group, text("kind"), meta::text(object, "name"), errors))
 }
 
+/// Rejects a custom resource whose apiVersion or kind admission has changed: it would be stored so.
+pub(super) fn check_admitted(resource: &Resource, object: &Value) -> Result<(), Error> {
+    if is_custom(resource) { check_named(&Expected::resource(resource), object) } else { Ok(()) }
+}
+
 /// Rejects a body whose kind or version differs from the path's. Both may be omitted.
 fn check_type(expected: &Expected<'_>, api_version: &str, kind: &str) -> Result<(), Error> {
     let wanted = expected.api_version();
@@ -182,7 +188,7 @@ fn check_type(expected: &Expected<'_>, api_version: &str, kind: &str) -> Result<
             expected.kind
         )));
     }
-    if api_version.is_empty() || api_version == wanted {
+    if api_version.is_empty() || api_version.strip_prefix('/').unwrap_or(api_version) == wanted {
         Ok(())
     } else {
         Err(Error::BadRequest(other_version(api_version, &wanted)))

@@ -1,6 +1,6 @@
 //! Computes the updated object from a replacement, a patch or a server-side apply (upstream's `UpdatedObjectInfo`).
 
-use api::apply::ApplyError;
+use api::apply::{ApplyError, Converter};
 use api::decode::{self, DecodeError, FieldValidation};
 use api::json::JsonExt;
 use api::patch::{self, Operations, PatchError};
@@ -113,34 +113,38 @@ fn check_config(request: &Request, config: &Value) -> Result<(), Error> {
 }
 
 /// The updated object, before admission and the strategy.
-pub(super) fn compute(request: &Request, change: &mut Change, old: Option<&Value>) -> Result<Value, Error> {
+pub(super) async fn compute(
+    request: &Request,
+    change: &mut Change,
+    old: Option<&Value>,
+    versions: &dyn Converter,
+) -> Result<Value, Error> {
     let resource = &request.resource;
     let Some(old) = old.filter(|_| request.subresource == "scale") else {
-        return compute_as(request, Expected::resource(resource), change, old);
+        return compute_as(request, Expected::resource(resource), change, old, versions).await;
     };
     let paths = resource.schema.scale_paths();
-    let before = scale::owned_view(resource, &paths, old);
-    let mut scale = compute_as(request, scale::expected(), change, Some(&before))?;
-    if let (Change::Apply(config, _), true) = (&*change, is_custom(resource)) {
-        let why = "request to convert CR to an invalid group/version: autoscaling/v1";
-        return Err(Error::Opaque(apply::conversion_error(config, why)));
-    }
+    let before = scale::owned_view(resource, &paths, old, versions);
+    let mut scale = compute_as(request, scale::expected(), change, Some(&before), versions).await?;
     if !matches!(change, Change::Apply(..)) {
         track_managed_fields(request, scale::expected(), Some(&before), &mut scale);
     }
-    scale::put(request, &paths, old, &scale)
+    scale::put(request, &paths, old, &scale, versions)
 }
 
-fn compute_as(
+async fn compute_as(
     request: &Request,
     expected: Expected<'_>,
     change: &mut Change,
     old: Option<&Value>,
+    versions: &dyn Converter,
 ) -> Result<Value, Error> {
     match change {
         Change::Replace(object) => return Ok(object.take()),
         Change::Apply(config, problem) => {
-            return server_side_apply(request, expected, config, problem.as_deref(), old);
+            // Boxed, or every update would reserve space for an apply.
+            return Box::pin(server_side_apply(request, expected, config, problem.as_deref(), old, versions))
+                .await;
         }
         _ => {}
     }
@@ -148,6 +152,14 @@ fn compute_as(
     let mut new = patch_and_decode(request, expected, change, old)?;
     defaults::apply_to(expected.schema, &mut new);
     Ok(new)
+}
+
+/// The old object without the fields that the client removes on purpose. A PUT or an apply may just not know a field.
+pub(super) fn retained(request: &Request, change: &Change, old: &Value) -> Result<Value, Error> {
+    match change {
+        Change::Merge(..) | Change::Json(_) if request.subresource.is_empty() => patched(change, old),
+        _ => Ok(old.clone()),
+    }
 }
 
 /// Applies a merge patch or a JSON patch, without pruning or defaults.
@@ -170,16 +182,18 @@ fn rejection(error: PatchError) -> Error {
 }
 
 /// Runs server-side apply. `problem` is the configuration's strict YAML decoding error.
-fn server_side_apply(
+async fn server_side_apply(
     request: &Request,
     expected: Expected<'_>,
     config: &Value,
     problem: Option<&str>,
     old: Option<&Value>,
+    versions: &dyn Converter,
 ) -> Result<Value, Error> {
     let (schema, api_version, now) = (expected.schema, expected.api_version(), clock::now());
     let manager = manager(request, &api_version, &now);
-    let applied = apply::apply(schema, old, config, &manager, request.options.force.unwrap_or_default());
+    let force = request.options.force.unwrap_or_default();
+    let applied = apply::apply_across_versions(schema, old, config, &manager, force, versions).await;
     let mut applied = applied.map_err(|error| match error {
         ApplyError::Invalid(ref why) if error.is_limit() => Error::BadRequest(why.clone()),
         ApplyError::Conflicts(conflicts) => Error::ApplyConflict(conflicts),
@@ -199,6 +213,8 @@ fn server_side_apply(
     };
     let (_, blanks) = decode::restore(&mut applied, schema).map_err(unreadable)?;
     *request.blanks.lock() = blanks;
+    // A client may spell the core group's version as `/v1`.
+    applied["apiVersion"] = api_version.into();
     apply::blank_lists(&mut applied, &schema.root);
     defaults::apply_after_merge(schema, &mut applied);
     Ok(applied)
@@ -291,14 +307,29 @@ fn patch_and_decode(
 mod tests {
     use super::*;
 
-    #[test]
-    fn an_apply_past_a_limit_is_a_bad_request() {
+    struct SingleVersion;
+
+    impl Converter for SingleVersion {
+        fn schema(&self, _: &str) -> Option<&api::Schema> {
+            None
+        }
+
+        fn convert<'a>(&'a self, _: Value, _: &'a str) -> apply::Converted<'a> {
+            unreachable!("there is no other version")
+        }
+    }
+
+    #[tokio::test]
+    async fn an_apply_past_a_limit_is_a_bad_request() {
         let pods = api::resource::find("", "v1", "pods").unwrap();
         let request = Request::loopback(Verb::Patch, pods, "a", "p", &Value::Null);
         let gates = vec![serde_json::json!({}); 110_000];
         let config = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"readinessGates": gates}});
         let error =
-            server_side_apply(&request, Expected::resource(pods), &config, None, None).map(drop).unwrap_err();
+            server_side_apply(&request, Expected::resource(pods), &config, None, None, &SingleVersion)
+                .await
+                .map(drop)
+                .unwrap_err();
         assert_eq!(error.code(), 400, "{error}");
     }
 }

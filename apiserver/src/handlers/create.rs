@@ -1,7 +1,5 @@
 //! The create handler (upstream's `Store.Create` and `rest.BeforeCreate`).
 
-use std::sync::Arc;
-
 use api::apply::Manager;
 use api::{apply, defaults, validation};
 use bytes::Bytes;
@@ -34,7 +32,7 @@ pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Rep
     Ok(Reply::Object { json: store_new(handlers, request, object).await?, created: true, source: None })
 }
 
-/// Records the request's changes in managedFields.
+/// Records the request's changes in the managedFields of a new object or a `Scale`, which need no conversion.
 pub(super) fn track_managed_fields(
     request: &Request,
     of: Expected<'_>,
@@ -64,6 +62,7 @@ pub(super) async fn store_new(
         provisioned.map_err(|why| Error::forbidden(&*request.resource, &name, why.to_string()))?;
     }
     handlers.admission.mutate(&attributes, &mut object).await?;
+    body::check_admitted(&request.resource, &object)?;
     bounds::check(&object, None)?;
     meta::dedup_owners(request, &mut object, true);
     let has_prefix = !meta::text(&object, "generateName").is_empty();
@@ -151,13 +150,12 @@ async fn check_and_put(handlers: &Handlers, request: &Request, mut object: Value
             }
         };
     }
-    if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
+    // Like upstream, a create ignores a resourceVersion that is not a number.
+    if matches!(meta::text(&object, "resourceVersion").parse::<u64>(), Ok(1..)) && request.name.is_empty() {
         return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
     }
     match handlers.admission.commit(&attributes, &stored, object, None).await? {
-        Write::Done(object) => {
-            Ok(versions::serve(&handlers.scheme, resource, Arc::new(object)).await?.json())
-        }
+        Write::Done(object) => versions::serve_written(&handlers.scheme, resource, object).await,
         Write::Stale(Some(old)) => Err(exists(&old)),
         Write::Stale(None) => {
             Err(Error::Unavailable("the store declined to create an object that it does not have".to_owned()))

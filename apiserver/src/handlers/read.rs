@@ -12,7 +12,7 @@ use crate::offload;
 use crate::registry::strategy;
 use crate::request::Request;
 use crate::scheme::{Scheme, versions};
-use crate::storage::{Caches, FILTER_BATCH, Object, Page, Selection};
+use crate::storage::{Caches, FILTER_BATCH, Object, Page, Selection, is_custom};
 
 /// Objects scanned per batch of a paginated list with selectors.
 const SCAN_BATCH: usize = 10_000;
@@ -39,6 +39,7 @@ pub(super) async fn get(scheme: &Scheme, caches: &Caches, request: &Request) -> 
         .get(&scheme.stored(resource), &request.namespace, &request.name, minimum)
         .await?;
     let object = found.ok_or_else(|| Error::not_found(&**resource, &request.name))?;
+    warn_of_unlisted(scheme, request, std::slice::from_ref(&object));
     let object = if request.as_stored { object } else { versions::serve(scheme, resource, object).await? };
     Ok(Reply::Object { json: object.json(), created: false, source: Some(object) })
 }
@@ -120,9 +121,20 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         _ => String::new(),
     };
     let remaining = Some(remaining).filter(|count| *count > 0 && !selection.is_filter());
+    warn_of_unlisted(scheme, request, &found);
     let objects =
         if request.as_stored { found } else { versions::serve_all(scheme, resource, found).await? };
     Ok(List { objects, revision, continue_token, remaining })
+}
+
+/// Warns of the first object that is stored in a version that its CRD no longer lists.
+fn warn_of_unlisted(scheme: &Scheme, request: &Request, objects: &[Arc<Object>]) {
+    if is_custom(&request.resource)
+        && let Some(warning) =
+            objects.iter().find_map(|object| versions::unlisted::warning(scheme, &request.resource, object))
+    {
+        request.warnings.add(warning);
+    }
 }
 
 /// A list reports a malformed resourceVersion as a bad request.
@@ -166,8 +178,12 @@ pub(super) fn selection(scheme: &Scheme, request: &Request) -> Result<Selection,
         }
         fields = Fields::parse(&format!("metadata.name={}", request.name)).map_err(reject)?;
     }
-    let needs_conversion =
-        !fields.is_empty() && scheme.stored(resource).api_version() != resource.api_version();
+
+    // After a change of its CRD, an object may be stored in an earlier version, or without a default.
+    let may_be_outdated =
+        resource.schema.revision != 0 && fields.paths().any(|path| !path.starts_with("metadata."));
+    let needs_conversion = may_be_outdated
+        || !fields.is_empty() && scheme.stored(resource).api_version() != resource.api_version();
     Ok(Selection { labels, fields, needs_conversion, ..Selection::of(resource, &request.namespace) })
 }
 

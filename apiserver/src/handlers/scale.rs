@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use api::apply::Converter;
 use api::json::JsonExt;
 use api::limits::MAX_DEPTH;
 use api::schema::ScalePaths;
@@ -27,9 +28,14 @@ pub(super) fn expected() -> Expected<'static> {
 const MISSING: i64 = i32::MIN as i64;
 
 /// The `Scale` of a workload, with the field managers of its replicas.
-pub(super) fn owned_view(resource: &Resource, paths: &ScalePaths, object: &Value) -> Value {
+pub(super) fn owned_view(
+    resource: &Resource,
+    paths: &ScalePaths,
+    object: &Value,
+    versions: &dyn Converter,
+) -> Value {
     let mut scale = view(resource, paths, object);
-    scale["metadata"]["managedFields"] = apply::scale_owners(object, &paths.spec);
+    scale["metadata"]["managedFields"] = apply::scale_owners_across_versions(object, &paths.spec, versions);
     scale
 }
 
@@ -64,9 +70,9 @@ fn view(resource: &Resource, paths: &ScalePaths, object: &Value) -> Value {
         replicas => json!({"replicas": replicas}),
     };
     let mut status = json!({"replicas": replicas(&paths.status).unwrap_or_default()});
-    let selector = match object.pointer(&paths.selector).filter(|_| is_custom(resource)) {
-        Some(text) => text.as_str().unwrap_or_default().to_owned(),
-        None => selector(resource, &object["spec"]["selector"]),
+    let selector = match is_custom(resource) {
+        true => object.pointer(&paths.selector).map_or("", JsonExt::str).to_owned(),
+        false => selector(resource, &object["spec"]["selector"]),
     };
     if !selector.is_empty() {
         status["selector"] = selector.into();
@@ -98,6 +104,7 @@ pub(super) fn put(
     paths: &ScalePaths,
     object: &Value,
     scale: &Value,
+    versions: &dyn Converter,
 ) -> Result<Value, Error> {
     meta::match_name(request, scale)?;
     if paths.spec.split('/').count() > MAX_DEPTH {
@@ -132,7 +139,13 @@ pub(super) fn put(
         object["metadata"]["uid"] = uid.into();
     }
     set(&mut object, &paths.spec, replicas.into());
-    let owners = apply::workload_owners(&object, scale, &request.resource.api_version(), &paths.spec);
+    let owners = apply::workload_owners_across_versions(
+        &object,
+        scale,
+        &request.resource.api_version(),
+        &paths.spec,
+        versions,
+    );
     let (metadata, version) = (meta::of(&mut object), meta::text(scale, "resourceVersion"));
     if !version.is_empty() {
         metadata.insert("resourceVersion".to_owned(), version.into());

@@ -6,22 +6,23 @@
 
 use std::sync::Arc;
 
-use api::{defaults, validation};
+use api::{apply, defaults, validation};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::body::Expected;
+use super::body::{self, Expected};
 use super::change::{self, Change};
-use super::create::{attributes, store_new, track_managed_fields};
+use super::create::{attributes, manager, store_new, track_managed_fields};
 use super::preconditions::{check_versions, version_conflict};
 use super::{Handlers, Reply, scale};
 use crate::admission::{Attributes, Operation};
+use crate::clock;
 use crate::error::Error;
 use crate::offload;
 use crate::registry::{self, bounds, deletion, meta, subresources};
 use crate::request::{Access, Request};
-use crate::scheme::versions;
-use crate::storage::{Object, Write};
+use crate::scheme::versions::{self, OwnerVersions, unlisted};
+use crate::storage::{Object, Write, is_custom};
 
 /// Attempts of an update that conflicts with other writes.
 const MAX_ATTEMPTS: usize = 100;
@@ -102,8 +103,18 @@ async fn attempt(
         return Ok(Attempt::Done(create_on_update(handlers, request, change).await?, true));
     };
     offload::charge(current.size()).await;
-    let old = versions::read(&handlers.scheme, resource, current.value()).await?;
-    let mut new = change::compute(request, change, Some(&old))?;
+    let served = versions::serve(&handlers.scheme, resource, current.clone()).await?;
+    let old = served.value();
+    // The finalizers of a terminating object must be removable.
+    if let Some(version) = unlisted::version(&handlers.scheme, resource, &current)
+        && old["metadata"]["deletionTimestamp"].is_null()
+    {
+        let retained = change::retained(request, change, &old)?;
+        unlisted::check_lossless(&handlers.scheme, resource, &request.name, &version, retained)?;
+    }
+
+    let owners = OwnerVersions::new(&handlers.scheme, resource, current.size() + request.body.len());
+    let mut new = change::compute(request, change, Some(&old), &owners).await?;
     meta::match_namespace(resource, request, &mut new)?;
     meta::match_name(request, &new)?;
     // As upstream, these subresources track ownership before other fields are reset.
@@ -112,7 +123,10 @@ async fn attempt(
         subresources::reset_fields(resource, &request.subresource, &mut new, Some(&old));
     }
     if !matches!(change, Change::Apply(..)) && request.subresource != "scale" {
-        track_managed_fields(request, Expected::resource(resource), Some(&old), &mut new);
+        let api_version = resource.api_version();
+        let now = clock::now();
+        let manager = manager(request, &api_version, &now);
+        apply::track_update_across_versions(&resource.schema, Some(&old), &mut new, &manager, &owners).await;
         versions::drop_incompatible_managed_fields(&handlers.scheme, resource, &mut new);
     }
     if tracks_all {
@@ -127,24 +141,27 @@ async fn attempt(
         scale::take_replicas(resource, &mut new, &wanted);
     } else {
         handlers.admission.mutate(&Attributes { old: Some(&old), ..attributes }, &mut new).await?;
+        body::check_admitted(resource, &new)?;
     }
     bounds::check(&new, Some(&old))?;
     meta::dedup_owners(request, &mut new, true);
     check_versions(&handlers.store, request, &mut new, &old)?;
     let transaction = handlers.registry.begin(request, &mut new, Some(&old)).await?;
-    let result = check_and_put(handlers, request, new, old, &current).await;
+    let result = check_and_put(handlers, request, new, old, &current, &served).await;
     transaction
         .finish(result.as_ref().map(|tried| matches!(tried, Attempt::Done(..)) && !request.options.dry_run))
         .await;
     result
 }
 
+/// Validates and stores `new`. `served` is the `current` object as a reader gets it, and `replaced` its value tree.
 async fn check_and_put(
     handlers: &Handlers,
     request: &Request,
     mut new: Value,
     replaced: Value,
     current: &Arc<Object>,
+    served: &Arc<Object>,
 ) -> Result<Attempt, Error> {
     let old = &replaced;
     let (resource, subresource) = (&request.resource, request.subresource.as_str());
@@ -178,21 +195,27 @@ async fn check_and_put(
     let [wanted, before] = scales.as_ref().map_or([&new, old], |scales| scales.each_ref());
     handlers.admission.validate(&Attributes { old: Some(before), ..attributes }, wanted).await?;
 
-    let serve = |object| versions::serve(&handlers.scheme, resource, object);
+    let serve = |object| versions::serve_written(&handlers.scheme, resource, object);
     let should_delete_during_update = deletion::should_delete_during_update(resource, &new, old);
     let stored = handlers.scheme.stored(resource);
-    if !should_delete_during_update && !current.is_stale && meta::is_same(&new, old) {
+    let looks_same = meta::is_same(&new, old);
+    let object = versions::store(&handlers.scheme, resource, new).await?;
+    // Writing a custom resource back unchanged is how it gets into a new storage version or schema.
+    let is_recoded =
+        is_custom(resource) && (resource.version != stored.version || !Arc::ptr_eq(current, served));
+    let is_same = if is_recoded { meta::is_same(&object, &current.value()) } else { looks_same };
+
+    if !should_delete_during_update && !current.is_stale && is_same {
         // A no-op update, provided that the compared object is the live one.
         let live = handlers.store.get(&stored, &request.namespace, &request.name).await?;
         // A KMS plugin may have changed its key since the cache read it.
         if live.as_ref().is_none_or(|live| live.revision != current.revision || live.is_stale) {
             return Ok(Attempt::Conflict(live.map(Arc::new)));
         }
-        return Ok(Attempt::Done(serve(current.clone()).await?.json(), false));
+        return Ok(Attempt::Done(served.json(), false));
     }
-    let object = versions::store(&handlers.scheme, resource, new).await?;
     if request.options.dry_run || should_delete_during_update {
-        let json = serve(Object::from_value(&object, current.revision).map(Arc::new)?).await?.json();
+        let json = serve(Object::from_value(&object, current.revision)?).await?;
         if !request.options.dry_run
             && let Write::Stale(live) = handlers.store.delete(&stored, current).await?
         {
@@ -205,7 +228,7 @@ async fn check_and_put(
     }
     let replaced = Some((replaced, current.revision));
     Ok(match handlers.admission.commit(&attributes, &stored, object, replaced).await? {
-        Write::Done(object) => Attempt::Done(serve(Arc::new(object)).await?.json(), false),
+        Write::Done(object) => Attempt::Done(serve(object).await?, false),
         Write::Stale(live) => Attempt::Conflict(live.map(Arc::new)),
     })
 }
@@ -224,7 +247,8 @@ async fn create_on_update(
     if !resource.verbs.iter().any(|verb| verb == "create") {
         return Err(Error::MethodNotAllowed);
     }
-    let mut object = change::compute(request, change, None)?;
+    let owners = OwnerVersions::new(&handlers.scheme, resource, request.body.len());
+    let mut object = change::compute(request, change, None, &owners).await?;
     if let Change::Apply(config, _) = change {
         let blanks = &mut *request.blanks.lock();
         *blanks = std::mem::take(blanks).of(config);

@@ -26,8 +26,7 @@ pub(crate) const EXTENSION_CHECKS: [&str; 2] =
 #[derive(Clone, Debug)]
 pub(crate) struct Custom {
     pub(crate) resource: Arc<Resource>,
-    /// The storage version.
-    pub(crate) stored: Arc<Resource>,
+    pub(crate) crd: Arc<Crd>,
     /// Whether the CRD is being deleted, which forbids creates.
     pub(crate) is_terminating: bool,
     /// Whether its schema has `x-kubernetes-validations`.
@@ -36,8 +35,26 @@ pub(crate) struct Custom {
     pub(crate) list_kind: String,
     /// The warning of a deprecated version.
     pub(crate) warning: Option<String>,
+}
+
+/// What the versions of a custom kind share.
+#[derive(Debug)]
+pub(crate) struct Crd {
+    pub(crate) generation: i64,
+    /// All listed versions, served or not.
+    pub(crate) versions: Vec<Arc<Resource>>,
+    /// The storage version.
+    pub(crate) stored: Arc<Resource>,
     /// `None` unless the conversion strategy is `Webhook`.
-    pub(crate) conversion: Option<Arc<Conversion>>,
+    pub(crate) conversion: Option<Conversion>,
+}
+
+impl Crd {
+    /// A listed version by its `apiVersion`.
+    fn version(&self, api_version: &str) -> Option<&Arc<Resource>> {
+        let (group, version) = api_version.split_once('/')?;
+        self.versions.iter().find(|listed| listed.group == group && listed.version == version)
+    }
 }
 
 /// Every served resource by its name.
@@ -95,8 +112,7 @@ impl Scheme {
 
     /// The storage version of a resource.
     pub(crate) fn stored(&self, resource: &Arc<Resource>) -> Arc<Resource> {
-        self.with_custom(resource, |custom| custom.stored.clone())
-            .unwrap_or_else(|| versions::stored(resource))
+        self.crd(resource).map_or_else(|| versions::stored(resource), |crd| crd.stored.clone())
     }
 
     /// Whether the CRD of a custom resource has changed or gone since it was found.
@@ -136,12 +152,24 @@ impl Scheme {
             && !self.custom.load().values().flatten().any(|one| one.resource.group == group)
     }
 
-    /// The webhook that converts the objects of a resource.
-    pub(crate) fn conversion(&self, resource: &Resource) -> Option<Arc<Conversion>> {
+    /// The CRD of a custom resource.
+    fn crd(&self, resource: &Resource) -> Option<Arc<Crd>> {
         resource.schema.source.as_ref()?;
-        // Any version knows it: the stored one need not be served.
+        // Any version knows it: this one may not be served, or not any more.
         let is_same_group = |it: &&Custom| it.resource.group == resource.group;
-        self.custom.load().get(&resource.plural)?.iter().find(is_same_group)?.conversion.clone()
+        self.custom.load().get(&resource.plural)?.iter().find(is_same_group).map(|custom| custom.crd.clone())
+    }
+
+    /// Whether a resource's CRD had a change before `revision` that this server is only about to serve.
+    fn lags(&self, resource: &Resource, revision: i64) -> bool {
+        let crds = api::resource::find("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+            .expect("CRDs are built in");
+        let cached = self.egress.caches.peek(crds, "", &format!("{}.{}", resource.plural, resource.group));
+        let Some((cached, served)) = cached.zip(self.crd(resource)) else { return false };
+
+        (served.stored.schema.revision + 1..revision).contains(&cached.revision)
+            && serde_json::from_slice::<serde_json::Value>(&cached.metadata())
+                .is_ok_and(|metadata| metadata["generation"] != served.generation)
     }
 
     /// The deprecation warning of a resource.

@@ -7,8 +7,10 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use api::Resource;
 use api::json::JsonExt;
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -37,6 +39,8 @@ pub(crate) struct Object {
     pub(crate) protobuf: EncodingSlot,
     /// The protobuf encoding of its `meta.k8s.io/v1` `PartialObjectMetadata`.
     pub(crate) metadata_protobuf: EncodingSlot,
+    /// The [`api::Schema::revision`] under which a custom resource is known to need no pruning or defaulting.
+    fits: AtomicI64,
     line: Bytes,
     /// The byte range of the metadata in `line`.
     metadata: OnceLock<(u32, u32)>,
@@ -94,7 +98,20 @@ impl Object {
         line.extend_from_slice(&self.line[..HEAD.len() + begin]);
         let _ = write!(line, "{revision}");
         line.extend_from_slice(&json[end..]);
-        Self::new(self.namespace.clone(), self.name.clone(), revision, line.into())
+        let fits = self.fits.load(Ordering::Relaxed).into();
+        Self { fits, ..Self::new(self.namespace.clone(), self.name.clone(), revision, line.into()) }
+    }
+
+    /// Whether the text is known to be what a reader of `resource` gets.
+    pub(crate) fn fits(&self, resource: &Resource) -> bool {
+        let revision = resource.schema.revision;
+        self.has_version(&resource.group, &resource.version)
+            && (revision == 0 || revision == self.fits.load(Ordering::Relaxed))
+    }
+
+    /// Records that the object needs no pruning or defaulting until the resource's CRD changes.
+    pub(crate) fn mark_fitting(&self, resource: &Resource) {
+        self.fits.store(resource.schema.revision, Ordering::Relaxed);
     }
 
     /// The JSON that goes to clients.
@@ -129,6 +146,11 @@ impl Object {
             own.and_then(|own| own.strip_prefix(version.as_bytes()))
                 .is_some_and(|rest| rest.first() == Some(&b'"'))
         })
+    }
+
+    /// The version that the text is in, such as `v1`.
+    pub(crate) fn version(&self) -> String {
+        api::group_version(&api::decode::type_of(&self.json()).0).version
     }
 
     /// The size of the JSON in bytes.

@@ -51,7 +51,7 @@ pub(crate) struct Selection {
     pub(crate) fields: Fields,
     /// The resource's selectable fields.
     pub(crate) selectable: Arc<[String]>,
-    /// The field selector is for another version than the stored one, so objects are matched after conversion.
+    /// Conversion or defaulting may change the selected fields, so objects are matched as they are served.
     pub(crate) needs_conversion: bool,
     pub(crate) is_cluster_scoped: bool,
     /// Whether the resource's cache has an index by node.

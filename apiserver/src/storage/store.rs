@@ -13,6 +13,7 @@ use proto::kv::KeyValue;
 use serde_json::Value;
 
 use super::encryption::{DynamicEncryption, EncryptionError};
+use super::fill::Pages;
 use super::headroom;
 use super::kv::{Kv, KvError, Outcome, range_end};
 use super::object::{Object, encode, is_readable};
@@ -41,6 +42,9 @@ pub(crate) struct Store {
 
 /// Deeper JSON could not be parsed again.
 const MAX_DEPTH: usize = 126;
+
+/// Objects that [`Store::scan`] reads at once.
+const SCAN_PAGE_SIZE: i64 = 200;
 
 /// The result of a compare-and-swap of an object.
 #[derive(Debug)]
@@ -157,6 +161,28 @@ impl Store {
     ) -> Result<Option<Object>, Error> {
         let found = self.client(resource).get(&self.key(resource, namespace, name)).await?;
         self.read(resource, namespace, name, found).await
+    }
+
+    /// Visits all objects of a resource in the order of their keys, without the memory that a watch cache takes. Each
+    /// page is read at the newest revision.
+    pub(crate) async fn scan(&self, resource: &Resource, mut visit: impl FnMut(Object)) -> Result<(), Error> {
+        let prefix = self.key_prefix(resource);
+        let mut pages =
+            Pages { kv: self.client(resource), end: range_end(&prefix), limit: SCAN_PAGE_SIZE, revision: 0 };
+
+        let mut next = Some(prefix.clone().into_bytes());
+        while let Some(from) = next {
+            let page = pages.read(&from).await?;
+            next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+            for record in page.kvs {
+                let key = String::from_utf8_lossy(&record.key[prefix.len()..]).into_owned();
+                let (namespace, name) = key.split_once('/').unwrap_or(("", &key));
+                if let Some(object) = self.read(resource, namespace, name, Some(record)).await? {
+                    visit(object);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Stores an object if it is still at `revision`; 0 means that it must not exist.

@@ -1,6 +1,6 @@
-//! Custom resources whose versions a webhook converts.
+//! Custom resources whose versions a webhook converts, and whose CRD changes while they exist.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use axum::{Json, Router};
 use process::Drain;
 use process::server::Server;
@@ -8,6 +8,12 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
+
+use crate::fixture::NONE;
+
+const CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.example.com";
+const V1: &str = "/apis/example.com/v1/things";
+const V2: &str = "/apis/example.com/v2/things";
 
 /// Renames `v1` to `v2` or back, and adds a null, as a Go struct without `omitempty` does.
 async fn convert(Json(mut review): Json<Value>) -> Json<Value> {
@@ -22,31 +28,147 @@ async fn convert(Json(mut review): Json<Value>) -> Json<Value> {
     Json(review)
 }
 
-#[test]
-fn a_converted_object_loses_its_nulls_and_keeps_its_managers() -> Result<()> {
-    let server = ApiServer::start(Store::Windlass)?;
-    let runtime = Runtime::new()?;
+/// Serves a webhook, and returns its `clientConfig`.
+fn serve(runtime: &Runtime, router: Router) -> Result<Value> {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let certificate = identity.cert.pem().into_bytes();
     let tls =
         process::tls::server_config(&certificate, identity.signing_key.serialize_pem().as_bytes(), None)?;
     let webhook = runtime.block_on(Server::bind(([127, 0, 0, 1], 0).into()))?.with_tls(tls);
     let url = format!("https://{}/", webhook.address()?);
-    runtime.spawn(webhook.run(Router::new().fallback(convert), Drain::new()));
+    runtime.spawn(webhook.run(router, Drain::new()));
+    Ok(json!({"url": url, "caBundle": k8s_openapi::ByteString(certificate)}))
+}
 
-    let versions = ["v1", "v2"].map(|name| {
-        let spec =
-            json!({"type": "object", "properties": {name: {"type": "string"}, "unset": {"type": "string"}}});
-        json!({"name": name, "served": true, "storage": name == "v2",
+fn renaming(runtime: &Runtime) -> Result<Value> {
+    let config = serve(runtime, Router::new().fallback(convert))?;
+    Ok(
+        json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": config}}),
+    )
+}
+
+fn patch(server: &ApiServer, kind: &str, path: &str, body: &Value, expected: u16) -> Result<Value> {
+    let kind = format!("Content-Type: application/{kind}");
+    let body = body.to_string();
+    let (status, response) =
+        server.curl(path, &["-XPATCH", "-HAuthorization: Bearer admin-token", "-H", &kind, "-d", &body])?;
+    ensure!(status == expected, "PATCH {path}: {status} {response}");
+    Ok(response)
+}
+
+fn merge(server: &ApiServer, path: &str, body: Value, expected: u16) -> Result<Value> {
+    patch(server, "merge-patch+json", path, &body, expected)
+}
+
+fn get(server: &ApiServer, path: &str) -> Result<Value> {
+    server.request("admin", &format!("GET {path}"), NONE, 200)
+}
+
+fn thing(version: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": format!("example.com/{version}"), "kind": "Thing", "metadata": {"name": name}, "spec": spec})
+}
+
+/// Creates or changes the CRD, and waits until it is served so. The last version is stored, and has the `default`.
+fn define(server: &ApiServer, names: &[&str], conversion: &Value, default: Option<&str>) -> Result<()> {
+    let stored = names[names.len() - 1];
+    let version = |&name: &&str| {
+        let unset = json!({"type": "string", "default": default.filter(|_| name == stored)});
+        let spec = json!({"type": "object", "properties": {name: {"type": "string"}, "unset": unset}});
+        json!({"name": name, "served": true, "storage": name == stored,
+            "selectableFields": [{"jsonPath": format!(".spec.{name}")}, {"jsonPath": ".spec.unset"}],
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}})
-    });
-    let crd = json!({"metadata": {"name": "things.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
-        "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
-        "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
-            "clientConfig": {"url": url, "caBundle": k8s_openapi::ByteString(certificate)}}}}});
-    server.request("admin", "POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions", &crd, 201)?;
-    let thing = json!({"apiVersion": "example.com/v2", "kind": "Thing", "metadata": {"name": "a"}, "spec": {"v2": "x"}});
-    eventually("the CRD", || server.request("admin", "POST /apis/example.com/v2/things", &thing, 201))?;
+    };
+    let marker = format!("c{}", rand::random::<u64>());
+    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "things.example.com"},
+        "spec": {"group": "example.com", "scope": "Cluster", "versions": Vec::from_iter(names.iter().map(version)),
+            "names": {"plural": "things", "kind": "Thing", "categories": [marker]},
+            "conversion": if conversion.is_null() { json!({"strategy": "None"}) } else { conversion.clone() }}});
+    let status = if get(server, CRD).is_ok() { 200 } else { 201 };
+    patch(server, "apply-patch+yaml", &format!("{CRD}?fieldManager=test"), &crd, status)?;
+
+    eventually("the CRD to be served", || {
+        ensure!(
+            get(server, &format!("/apis/example.com/{stored}"))?["resources"][0]["categories"][0] == marker
+        );
+        Ok(())
+    })
+}
+
+/// Waits for the reason of the CRD's `StorageMigrationRequired` condition.
+fn wait_for_report(server: &ApiServer, reason: Option<&str>) -> Result<()> {
+    eventually("the CRD's condition", || {
+        let crd = get(server, CRD)?;
+        let mut conditions = crd["status"]["conditions"].as_array().into_iter().flatten();
+        let found = conditions.find(|condition| condition["type"] == "StorageMigrationRequired");
+        ensure!(found.and_then(|condition| condition["reason"].as_str()) == reason, "{found:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn an_unchanged_write_migrates_and_a_forgotten_object_is_reported_and_kept() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    let runtime = Runtime::new()?;
+    let webhook = renaming(&runtime)?;
+    define(&server, &["v1"], NONE, None)?;
+    for name in ["migrated", "forgotten", "obsolete"] {
+        server.request("admin", &format!("POST {V1}"), &thing("v1", name, json!({"v1": name})), 201)?;
+    }
+    let rewrite = |name: &str, status| merge(&server, &format!("{V2}/{name}"), json!({}), status);
+
+    define(&server, &["v1", "v2"], &webhook, None)?;
+    let selected = get(&server, &format!("{V2}?fieldSelector=spec.v2=forgotten"))?;
+    assert_eq!(selected["items"][0]["metadata"]["name"], "forgotten");
+    let migrated = rewrite("migrated", 200)?;
+    assert_eq!(merge(&server, &format!("{V1}/migrated"), json!({}), 200)?["metadata"], migrated["metadata"]);
+    merge(&server, &format!("{CRD}/status"), json!({"status": {"storedVersions": ["v2"]}}), 200)?;
+    wait_for_report(&server, Some("MigrationIncomplete"))?;
+
+    define(&server, &["v2"], NONE, None)?;
+    wait_for_report(&server, Some("VersionRemoved"))?;
+    assert_eq!(get(&server, &format!("{V2}/migrated"))?["spec"], json!({"v2": "migrated"}));
+    assert_eq!(get(&server, &format!("{V2}/forgotten"))?["spec"], json!({"v1": "forgotten"}));
+    rewrite("forgotten", 403)?;
+    merge(&server, &format!("{V2}/obsolete"), json!({"spec": {"v1": null}}), 200)?;
+
+    define(&server, &["v1", "v2"], &webhook, None)?;
+    assert_eq!(rewrite("forgotten", 200)?["spec"], json!({"v2": "forgotten"}));
+    define(&server, &["v2"], NONE, None)?;
+    wait_for_report(&server, None)
+}
+
+#[test]
+fn every_reader_gets_the_defaults_of_the_storage_version() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    define(&server, &["v1", "v2"], NONE, Some("first"))?;
+    let created = server.request("admin", &format!("POST {V1}"), &thing("v1", "a", json!({})), 201)?;
+    assert_eq!(created["spec"]["unset"], "first");
+    assert_eq!(get(&server, &format!("{V2}/a"))?["spec"]["unset"], "first");
+
+    define(&server, &["v1", "v2"], NONE, Some("second"))?;
+    for path in [V1, V2] {
+        let selected = get(&server, &format!("{path}?fieldSelector=spec.unset=second"))?;
+        assert_eq!(selected["items"][0]["spec"]["unset"], "second");
+    }
+    let rewritten = merge(&server, &format!("{V2}/a"), json!({}), 200)?;
+    for field in ["generation", "managedFields"] {
+        assert_eq!(rewritten["metadata"][field], created["metadata"][field]);
+    }
+
+    define(&server, &["v1", "v2"], NONE, None)?;
+    assert_eq!(get(&server, &format!("{V2}/a"))?, rewritten);
+    Ok(())
+}
+
+#[test]
+fn a_converted_object_loses_its_nulls_and_keeps_its_managers() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    let runtime = Runtime::new()?;
+    define(&server, &["v1", "v2"], &renaming(&runtime)?, None)?;
+    server.request("admin", &format!("POST {V2}"), &thing("v2", "a", json!({"v2": "x"})), 201)?;
+    let other = thing("v1", "a", json!({"v1": "y"}));
+    patch(&server, "apply-patch+yaml", &format!("{V1}/a?fieldManager=other"), &other, 409)?;
 
     let mut thing = server.request("admin", "GET /apis/example.com/v1/things/a", &Value::Null, 200)?;
     assert_eq!(thing["spec"], json!({"v1": "x"}));

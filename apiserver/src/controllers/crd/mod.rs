@@ -7,6 +7,7 @@ mod autoregister;
 mod finalizer;
 mod names;
 mod resources;
+mod stored_versions;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -33,7 +34,11 @@ const GROUP: &str = "apiextensions.k8s.io";
 /// Runs the CRD controllers until shutdown.
 pub(super) async fn run(client: Loopback, known: Check) {
     let cache = client.cache(GROUP, "customresourcedefinitions", RETRY_INTERVAL).await;
-    tokio::join!(watch(&client, &cache, &known), finalizer::run(&client, &cache));
+    tokio::join!(
+        watch(&client, &cache, &known),
+        finalizer::run(&client, &cache),
+        stored_versions::run(&client, &cache)
+    );
 }
 
 async fn watch(client: &Loopback, cache: &Cache, known: &Check) {

@@ -51,8 +51,12 @@ pub(super) fn desired_status(crd: &Value, all: &[Value], now: &str) -> Option<Va
         Some((reason, message)) => ("False", *reason, message.as_str()),
         None => ("True", "NoConflicts", "no conflicts found"),
     };
+    let ca_bundle = crd["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"].str();
     let established = match () {
         () if is_established(crd) => None,
+        () if conflict.is_none() && api::validation::ca_bundle_error(ca_bundle).is_some() => {
+            Some(("False", "InvalidCABundle", "The conversion webhook CABundle is invalid"))
+        }
         () if conflict.is_none() => {
             Some(("True", "InitialNamesAccepted", "the initial names have been accepted"))
         }
@@ -95,6 +99,18 @@ mod tests {
     fn crd(plural: &str, kind: &str, short: &str) -> Value {
         json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {"group": "example.com", "names": {
             "plural": plural, "singular": kind.to_lowercase(), "kind": kind, "listKind": format!("{kind}List"), "shortNames": [short]}}})
+    }
+
+    #[test]
+    fn a_crd_with_a_placeholder_for_its_ca_bundle_is_not_established() {
+        let mut crd = crd("widgets", "Widget", "wd");
+        crd["spec"]["conversion"] = json!({"webhook": {"clientConfig": {"caBundle": "Cg=="}}});
+        crd["status"] = desired_status(&crd, &[], "now").unwrap();
+        assert_eq!(condition(&crd, "Established").unwrap()["reason"], "InvalidCABundle");
+
+        crd["spec"]["conversion"].take();
+        crd["status"] = desired_status(&crd, &[], "now").unwrap();
+        assert!(is_established(&crd));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use api::{Resource, Schema};
 use serde_json::Value;
 
 use crate::scheme::versions::Conversion;
-use crate::scheme::{Custom, version_rank};
+use crate::scheme::{Crd, Custom, version_rank};
 
 /// The verbs of a custom resource, in upstream's order.
 const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
@@ -19,21 +19,24 @@ const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "
 pub(super) fn of(crd: &Value) -> Vec<Custom> {
     let versions = crd["spec"]["versions"].items();
     let Some(stored) = stored(crd) else { return Vec::new() };
-    let served = versions.iter().filter(|version| version["served"] == true);
-    let list_kind = crd["status"]["acceptedNames"]["listKind"].str().to_owned();
-    let conversion = Conversion::of(crd).map(Arc::new);
-    let custom = |version: &Value| {
-        let is_stored = version["name"] == stored.version.as_str();
-        let resource = if is_stored { stored.clone() } else { Arc::new(resource(crd, version)) };
-        Custom {
-            resource,
-            stored: stored.clone(),
-            is_terminating: !crd["metadata"]["deletionTimestamp"].is_null(),
-            has_rules: has_rules(&version["schema"]),
-            list_kind: list_kind.clone(),
-            warning: warning(crd, version),
-            conversion: conversion.clone(),
-        }
+    let listed = |version: &Value| {
+        if version["name"] == stored.version { stored.clone() } else { Arc::new(resource(crd, version)) }
+    };
+    let shared = Arc::new(Crd {
+        generation: crd["metadata"]["generation"].as_i64().unwrap_or_default(),
+        versions: versions.iter().map(listed).collect(),
+        stored,
+        conversion: Conversion::of(crd),
+    });
+
+    let served = versions.iter().zip(&shared.versions).filter(|(version, _)| version["served"] == true);
+    let custom = |(version, resource): (&Value, &Arc<Resource>)| Custom {
+        resource: resource.clone(),
+        crd: shared.clone(),
+        is_terminating: !crd["metadata"]["deletionTimestamp"].is_null(),
+        has_rules: has_keyword(&version["schema"], "x-kubernetes-validations"),
+        list_kind: crd["status"]["acceptedNames"]["listKind"].str().to_owned(),
+        warning: warning(crd, version),
     };
     served.map(custom).collect()
 }
@@ -95,10 +98,8 @@ fn resource(crd: &Value, version: &Value) -> Resource {
     let mut schema = Schema::custom(&version["schema"]["openAPIV3Schema"]);
     schema.status_apart = version["subresources"]["status"].is_object();
     schema.scale = version["subresources"]["scale"].is_object().then(|| scale(version));
-    let metadata = &crd["metadata"];
-    if metadata["generation"].as_i64().is_some_and(|generation| generation > 1) {
-        schema.revision =
-            metadata["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
+    if crd["metadata"]["generation"] != 1 || may_lack_defaults(spec, version) {
+        schema.revision = crd["metadata"]["resourceVersion"].str().parse().unwrap_or_default();
     }
     Resource {
         group,
@@ -118,13 +119,20 @@ fn resource(crd: &Value, version: &Value) -> Resource {
     }
 }
 
-fn has_rules(schema: &Value) -> bool {
-    match schema {
-        Value::Object(fields) => {
-            fields.contains_key("x-kubernetes-validations") || fields.values().any(has_rules)
-        }
-        _ => false,
-    }
+/// Whether a write through another version can store an object without this version's defaults.
+fn may_lack_defaults(spec: &Value, version: &Value) -> bool {
+    let differs = |other: &Value| {
+        other["served"] == true
+            && other["storage"] != true
+            && (spec["conversion"]["strategy"] == "Webhook" || other["schema"] != version["schema"])
+    };
+    version["storage"] == true
+        && spec["versions"].items().iter().any(differs)
+        && has_keyword(&version["schema"], "default")
+}
+
+fn has_keyword(schema: &Value, keyword: &str) -> bool {
+    schema.members().any(|(name, inner)| name == keyword || has_keyword(inner, keyword))
 }
 
 fn list_paths(fields: &Value) -> Arc<[String]> {

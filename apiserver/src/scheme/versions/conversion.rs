@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::Resource;
 use api::json::JsonExt;
+use api::validation::{label_value, qualified_name};
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -126,12 +127,32 @@ fn restore(old: &Value, mut new: Value, api_version: &str) -> Result<Value, Stri
         for name in ["labels", "annotations"] {
             match new["metadata"][name].take() {
                 Value::Null => fields.remove(name),
-                changed => fields.insert(name.to_owned(), changed),
+                changed => {
+                    if fields.get(name) != Some(&changed) {
+                        check_entries(name, &changed)?;
+                    }
+                    fields.insert(name.to_owned(), changed)
+                }
             };
         }
     }
     new["metadata"] = metadata;
     Ok(new)
+}
+
+/// Validates the `labels` or `annotations` that a webhook returned, which are stored without further validation.
+fn check_entries(field: &str, entries: &Value) -> Result<(), String> {
+    for (key, value) in entries.as_object().ok_or_else(|| format!("metadata.{field} must be an object"))? {
+        let errors = match value.as_str() {
+            None => vec!["must be a string".to_owned()],
+            Some(value) if field == "labels" => [qualified_name(key), label_value(value)].concat(),
+            Some(_) => qualified_name(&key.to_lowercase()),
+        };
+        if let Some(error) = errors.first() {
+            return Err(format!("metadata.{field}[{key}]: {error}"));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -150,6 +171,10 @@ mod tests {
         );
         let renamed = json!({"apiVersion": "e/v2", "kind": "K", "metadata": {"name": "b"}});
         assert_eq!(restore(&old, renamed, "e/v2").unwrap_err(), "must have the same name: a != b");
+        for labels in [json!("a"), json!({"a": 1}), json!({"a": "b c"}), json!({"a b": "c"})] {
+            let new = json!({"apiVersion": "e/v2", "kind": "K", "metadata": {"name": "a", "labels": labels}});
+            assert!(restore(&old, new, "e/v2").unwrap_err().starts_with("metadata.labels"));
+        }
     }
 
     #[test]

@@ -1,15 +1,22 @@
 //! Conversion between the served versions of a kind and its storage version.
+//!
+//! Every reader gets a stored object from `decode`: pruned and defaulted in the version that it is stored in, and then
+//! converted.
 
 mod autoscaling;
 mod conversion;
 mod events;
+mod ownership;
+pub(crate) mod unlisted;
 
 pub(crate) use conversion::Conversion;
+pub(crate) use ownership::OwnerVersions;
 
 use std::sync::Arc;
 
 use api::json::JsonExt;
 use api::{FieldError, Resource};
+use bytes::Bytes;
 use serde_json::Value;
 
 use super::Scheme;
@@ -30,7 +37,7 @@ pub(crate) fn stored(resource: &Arc<Resource>) -> Arc<Resource> {
     api::resource::find(group, version, &resource.plural).expect("the stored version is built in").clone()
 }
 
-/// Converts an object to the storage version, without a webhook.
+/// Converts an object of a built-in kind to the storage version.
 pub(crate) fn to_stored(resource: &Resource, stored: &Resource, mut object: Value) -> Value {
     if object["apiVersion"] == stored.api_version() {
         return object;
@@ -38,7 +45,6 @@ pub(crate) fn to_stored(resource: &Resource, stored: &Resource, mut object: Valu
     match (resource.group.as_str(), resource.version.as_str()) {
         ("autoscaling", "v1") => autoscaling::to_v2(&mut object),
         ("events.k8s.io", _) => events::to_core(&mut object),
-        _ if resource.version != stored.version => convert_by_schema(stored, &mut object),
         _ => {}
     }
     object
@@ -65,7 +71,7 @@ pub(crate) fn check_annotations(
     api::validation::validate(&stored, "", &object, old.as_ref())
 }
 
-/// Converts a stored object to a served version, without a webhook.
+/// Converts a stored object of a built-in kind to a served version.
 pub(crate) fn to_served(resource: &Resource, mut object: Value) -> Value {
     if object["apiVersion"] == resource.api_version() {
         return object;
@@ -73,39 +79,32 @@ pub(crate) fn to_served(resource: &Resource, mut object: Value) -> Value {
     match (resource.group.as_str(), resource.version.as_str()) {
         ("autoscaling", "v1") => autoscaling::to_v1(&mut object),
         ("events.k8s.io", _) => events::to_new(&mut object),
-        _ => convert_by_schema(resource, &mut object),
+        _ => {
+            object["apiVersion"] = resource.api_version().into();
+            prune_stored(resource, &mut object);
+        }
     }
     object
 }
 
-/// The conversion strategy `None`: sets apiVersion, and prunes by the target's schema.
-fn convert_by_schema(to: &Resource, object: &mut Value) {
-    object["apiVersion"] = to.api_version().into();
-    if let Some(source) = &to.schema.source {
-        api::defaults::drop_nulls(object, source);
-    }
-    if let Err(why) = api::decode::prune(object, &to.schema) {
-        tracing::warn!(error = %why, kind = to.kind, "an object cannot be pruned by the schema of another version of its CRD");
+/// Prunes a stored object. As upstream, it drops malformed metadata: an error would fail every list of the kind.
+fn prune_stored(version: &Resource, object: &mut Value) {
+    if let Err(why) = api::decode::prune(object, &version.schema) {
+        tracing::warn!(error = %why, kind = version.kind, "a stored object does not match the current schema of its kind");
     }
 }
 
-/// Prunes and defaults an object that was stored before its CRD's schema changed.
-fn prune_and_default(resource: &Resource, object: Arc<Object>) -> Result<Arc<Object>, Error> {
-    let old = object.value();
-    let mut new = old.clone();
-    if let Err(why) = api::decode::prune(&mut new, &resource.schema) {
-        // An error would fail every list and watch of the kind.
-        tracing::warn!(error = %why, kind = resource.kind, "an object does not match the current schema of its CRD");
-        return Ok(object);
+/// Drops the nulls that a version of a custom kind does not allow.
+fn drop_nulls(version: &Resource, object: &mut Value) {
+    if let Some(source) = &version.schema.source {
+        api::defaults::drop_nulls(object, source);
     }
-    api::defaults::apply(resource, &mut new);
-    if new == old { Ok(object) } else { Object::from_value(&new, object.revision).map(Arc::new) }
 }
 
 /// Like upstream, drops managedFields if the object does not fit the schema of some manager's version.
 pub(crate) fn drop_incompatible_managed_fields(scheme: &Scheme, resource: &Resource, object: &mut Value) {
     // A conversion webhook makes the object fit each version.
-    if resource.schema.source.is_none() || scheme.conversion(resource).is_some() {
+    if scheme.crd(resource).is_none_or(|crd| crd.conversion.is_some()) {
         return;
     }
     let owners = object["metadata"]["managedFields"].items().iter();
@@ -125,100 +124,166 @@ pub(crate) fn drop_incompatible_managed_fields(scheme: &Scheme, resource: &Resou
     }
 }
 
-/// Converts an object to the storage version. May call a conversion webhook.
+/// Converts an object to the storage version, whose defaults only reads add. May call a conversion webhook.
 pub(crate) async fn store(scheme: &Scheme, resource: &Arc<Resource>, object: Value) -> Result<Value, Error> {
     let stored = scheme.stored(resource);
-    let is_converted = object["apiVersion"] != stored.api_version();
-    let mut object = match scheme.conversion(resource) {
-        Some(conversion) if is_converted => one(convert(scheme, &conversion, &stored, vec![object]).await?)?,
-        _ => to_stored(resource, &stored, object),
+    if !is_custom(resource) || resource.version == stored.version {
+        return Ok(to_stored(resource, &stored, object));
+    }
+
+    let mut object = convert(scheme, resource, &stored, object).await?;
+    api::decode::prune(&mut object, &stored.schema).map_err(Error::internal)?;
+    Ok(object)
+}
+
+/// Converts an object between two versions, and keeps the fields that `to` does not declare. May call a conversion
+/// webhook.
+pub(crate) async fn convert(
+    scheme: &Scheme,
+    from: &Arc<Resource>,
+    to: &Resource,
+    mut object: Value,
+) -> Result<Value, Error> {
+    if object["apiVersion"] == to.api_version() {
+        return Ok(object);
+    }
+    if !is_custom(to) {
+        return Ok(to_served(to, to_stored(from, &stored(from), object)));
+    }
+
+    convert_custom(scheme, to, vec![&mut object]).await?;
+    Ok(object)
+}
+
+/// Converts custom resources of other versions, with at most one webhook call.
+async fn convert_custom(scheme: &Scheme, to: &Resource, mut objects: Vec<&mut Value>) -> Result<(), Error> {
+    let crd = scheme.crd(to);
+    if let Some(conversion) = crd.as_ref().and_then(|crd| crd.conversion.as_ref()) {
+        let sent = objects.iter_mut().map(|object| object.take()).collect();
+        // Boxed, or every request would reserve space for a webhook call.
+        let converted = Box::pin(conversion.convert(&scheme.egress, to, sent)).await?;
+        objects.iter_mut().zip(converted).for_each(|(object, converted)| **object = converted);
+    }
+
+    for object in objects {
+        object["apiVersion"] = to.api_version().into();
+        drop_nulls(to, object);
+    }
+    Ok(())
+}
+
+/// Turns stored objects into what a reader of `resource` gets, with at most one webhook call.
+async fn decode(scheme: &Scheme, resource: &Resource, objects: &mut [Value]) -> Result<(), Error> {
+    let Some(crd) = scheme.crd(resource) else {
+        objects.iter_mut().for_each(|object| *object = to_served(resource, object.take()));
+        return Ok(());
     };
-    if is_converted && is_custom(resource) {
-        // The versions' defaults may differ.
-        api::defaults::apply(&stored, &mut object);
+
+    let api_version = resource.api_version();
+    let mut to_convert = Vec::new();
+    let mut to_prune = Vec::new();
+    for (index, object) in objects.iter_mut().enumerate() {
+        let listed = crd.version(object["apiVersion"].str());
+        if let Some(version) = listed.filter(|version| version.schema.revision != 0) {
+            prune_stored(version, object);
+            api::defaults::apply(version, object);
+        }
+        if object["apiVersion"] != api_version {
+            to_convert.push(object);
+            // An object of an unlisted version keeps its fields, because nothing may have renamed them.
+            to_prune.extend(listed.map(|_| index));
+        }
+    }
+
+    convert_custom(scheme, resource, to_convert).await?;
+    let served = crd.version(&api_version).map_or(resource, Arc::as_ref);
+    to_prune.into_iter().for_each(|index| prune_stored(served, &mut objects[index]));
+    Ok(())
+}
+
+/// Decodes the value tree of a stored object. May call a conversion webhook.
+pub(crate) async fn read(scheme: &Scheme, resource: &Resource, mut object: Value) -> Result<Value, Error> {
+    decode(scheme, resource, std::slice::from_mut(&mut object)).await?;
+    Ok(object)
+}
+
+/// Decodes a cached object. Returns the same object if nothing changes.
+pub(crate) async fn serve(
+    scheme: &Scheme,
+    resource: &Resource,
+    mut object: Arc<Object>,
+) -> Result<Arc<Object>, Error> {
+    if !object.fits(resource) {
+        // Boxed, or every open watch would reserve space for it.
+        Box::pin(serve_batch(scheme, resource, vec![&mut object])).await?;
     }
     Ok(object)
 }
 
-/// Converts a stored object to a served version. May call a conversion webhook.
-pub(crate) async fn read(scheme: &Scheme, resource: &Resource, object: Value) -> Result<Value, Error> {
-    match scheme.conversion(resource) {
-        Some(conversion) if object["apiVersion"] != resource.api_version() => {
-            one(convert(scheme, &conversion, resource, vec![object]).await?)
-        }
-        _ => Ok(to_served(resource, object)),
-    }
-}
-
-fn one(objects: Vec<Value>) -> Result<Value, Error> {
-    objects.into_iter().next().ok_or_else(|| Error::Opaque("there is no converted object".to_owned()))
-}
-
-async fn convert(
-    scheme: &Scheme,
-    conversion: &Conversion,
-    to: &Resource,
-    objects: Vec<Value>,
-) -> Result<Vec<Value>, Error> {
-    // Boxed, or every open watch would reserve space for a webhook call.
-    let mut objects = Box::pin(conversion.convert(&scheme.egress, to, objects)).await?;
-    objects.iter_mut().for_each(|object| convert_by_schema(to, object));
-    Ok(objects)
-}
-
-/// Converts a cached object to a served version. Returns the same object if nothing changes.
-pub(crate) async fn serve(
+/// The response to a write. Unless the object was converted for the store, the request has pruned and defaulted it.
+pub(crate) async fn serve_written(
     scheme: &Scheme,
     resource: &Resource,
-    object: Arc<Object>,
-) -> Result<Arc<Object>, Error> {
-    let has_version = object.has_version(&resource.group, &resource.version);
-    if has_version && object.revision >= resource.schema.revision {
-        return Ok(object);
-    }
-    offload::charge(object.size()).await;
-    if has_version {
-        return prune_and_default(resource, object);
-    }
-    let value = read(scheme, resource, object.value()).await?;
-    Object::from_value(&value, object.revision).map(Arc::new)
+    object: Object,
+) -> Result<Bytes, Error> {
+    object.mark_fitting(resource);
+    Ok(serve(scheme, resource, Arc::new(object)).await?.json())
 }
 
-/// Converts cached objects to a served version, with one webhook call per [`MAX_CONVERSION_BYTES`].
+/// Decodes cached objects, with one webhook call per [`MAX_CONVERSION_BYTES`].
 pub(crate) async fn serve_all(
     scheme: &Scheme,
     resource: &Resource,
     mut objects: Vec<Arc<Object>>,
 ) -> Result<Vec<Arc<Object>>, Error> {
-    if let Some(conversion) = scheme.conversion(resource) {
-        let others: Vec<_> = (0..objects.len())
-            .filter(|at| !objects[*at].has_version(&resource.group, &resource.version))
-            .collect();
-        let mut rest = &others[..];
-        while !rest.is_empty() {
-            let (mut count, mut bytes) = (0, 0);
-            while count < rest.len() && bytes < MAX_CONVERSION_BYTES {
-                bytes += objects[rest[count]].size();
-                count += 1;
-            }
-            let batch;
-            (batch, rest) = rest.split_at(count);
-            offload::charge(bytes).await;
-            let values = batch.iter().map(|at| objects[*at].value()).collect();
-            let converted = convert(scheme, &conversion, resource, values).await?;
-            for (at, value) in batch.iter().zip(converted) {
-                objects[*at] = Object::from_value(&value, objects[*at].revision).map(Arc::new)?;
-            }
+    let has_webhook = scheme.crd(resource).is_some_and(|crd| crd.conversion.is_some());
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for object in &mut objects {
+        if object.fits(resource) {
+            continue;
+        }
+        bytes += object.size();
+        batch.push(object);
+        if !has_webhook || bytes >= MAX_CONVERSION_BYTES {
+            serve_batch(scheme, resource, std::mem::take(&mut batch)).await?;
+            bytes = 0;
         }
     }
-    for object in &mut objects {
-        if !object.has_version(&resource.group, &resource.version)
-            || object.revision < resource.schema.revision
-        {
-            *object = serve(scheme, resource, object.clone()).await?;
-        }
+
+    if !batch.is_empty() {
+        serve_batch(scheme, resource, batch).await?;
     }
     Ok(objects)
+}
+
+/// Replaces each object that decoding changes, and marks the others so that the next reader skips them.
+async fn serve_batch(
+    scheme: &Scheme,
+    resource: &Resource,
+    objects: Vec<&mut Arc<Object>>,
+) -> Result<(), Error> {
+    let bytes = objects.iter().map(|object| object.size()).sum();
+    offload::charge(bytes).await;
+    let mut values: Vec<_> = objects.iter().map(|object| object.value()).collect();
+    // Another server may have written an object under a newer schema, whose fields a watcher must not miss.
+    let is_ahead = |object: &Object| {
+        object.has_version(&resource.group, &resource.version) && scheme.lags(resource, object.revision)
+    };
+    let are_ahead: Vec<_> = objects.iter().map(|object| is_ahead(object)).collect();
+    decode(scheme, resource, &mut values).await?;
+
+    for ((object, value), is_ahead) in objects.into_iter().zip(values).zip(are_ahead) {
+        if is_ahead {
+            continue;
+        }
+        let decoded = Object::from_value(&value, object.revision)?;
+        if decoded.json() != object.json() {
+            *object = Arc::new(decoded);
+        }
+        object.mark_fitting(resource);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,147 @@
+//! Reports, in a condition of their CRD, custom resources that are stored in a version that `status.storedVersions`
+//! omits. Upstream has no counterpart: it trusts whoever edits that list.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use api::json::{JsonExt, list};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{names, resources, update};
+use crate::clock;
+use crate::controllers::Loopback;
+use crate::controllers::retries::{self, Retries, reference};
+use crate::error::Error;
+use crate::registry::crd::set_condition;
+use crate::registry::meta;
+use crate::storage::Cache;
+
+const CONDITION: &str = "StorageMigrationRequired";
+/// The interval between scans of a kind that has the condition. Other kinds are scanned when their CRD changes.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// Objects that the condition names.
+const MAX_EXAMPLES: usize = 5;
+
+/// The objects of a kind that were left out of a storage migration.
+#[derive(Default)]
+struct Unmigrated {
+    count: usize,
+    versions: BTreeSet<String>,
+    examples: Vec<Box<str>>,
+}
+
+/// The last check of a CRD.
+struct Checked {
+    revision: i64,
+    /// What the result depended on, besides the objects. Writing the condition must not cause the next scan.
+    inputs: Value,
+    rescan: Option<Instant>,
+}
+
+/// Maintains the condition until shutdown.
+pub(super) async fn run(client: &Loopback, crds: &Cache) {
+    let mut changes = crds.subscribe();
+    let mut retries = Retries::default();
+    let mut checked = HashMap::<Box<str>, Checked>::new();
+    loop {
+        changes.borrow_and_update();
+        checked.retain(|name, last| {
+            crds.get("", name).is_some() && last.rescan.is_none_or(|due| due > Instant::now())
+        });
+
+        for object in crds.list("") {
+            if checked.get(&object.name).is_some_and(|last| last.revision == object.revision) {
+                continue;
+            }
+            let crd = object.value();
+            let is_reported = meta::condition(&crd, CONDITION, "True").is_some();
+            let inputs = json!([
+                crd["metadata"]["uid"],
+                crd["metadata"]["generation"],
+                crd["status"]["storedVersions"]
+            ]);
+            let rescan = match checked.get(&object.name) {
+                Some(last) if last.inputs == inputs && last.rescan.is_some() == is_reported => last.rescan,
+                _ => match retries.run(client, &reference(&crds.resource, &crd), report(client, crd)).await {
+                    Some(count) => (count > 0).then(|| Instant::now() + RESCAN_INTERVAL),
+                    None => continue,
+                },
+            };
+            checked.insert(object.name.clone(), Checked { revision: object.revision, inputs, rescan });
+        }
+
+        let rescan = checked.values().filter_map(|last| last.rescan).min();
+        retries::wait(&[retries.next(), rescan], changes.changed()).await;
+    }
+}
+
+/// Sets or removes the condition of one CRD. Returns the number of unmigrated objects.
+async fn report(client: &Loopback, mut crd: Value) -> Result<usize, Error> {
+    // A CRD that never changed has had one storage version.
+    if crd["metadata"]["generation"] == 1 || !names::is_established(&crd) {
+        return Ok(0);
+    }
+    let Some(resource) = resources::stored(&crd) else { return Ok(0) };
+
+    let before = crd["status"].clone();
+    let mut found = Unmigrated::default();
+    let scan = client.store.scan(&resource, |object| {
+        let version = object.version();
+        let is_recorded = before["storedVersions"].items().iter().any(|recorded| *recorded == version);
+        if version != resource.version && !(is_recorded && lists(&crd, &version)) {
+            found.count += 1;
+            found.versions.insert(version);
+            found.examples.extend((found.count <= MAX_EXAMPLES).then(|| object.key()));
+        }
+    });
+    scan.await?;
+
+    if found.count == 0 {
+        list(&mut crd["status"], "conditions").retain(|condition| condition["type"] != CONDITION);
+    } else {
+        let (reason, message) = describe(&crd, &found);
+        set_condition(&mut crd["status"], CONDITION, ("True", reason, &message), &clock::now());
+        if crd["status"] != before {
+            warn!(crd = meta::text(&crd, "name"), "{message}");
+        }
+    }
+    if crd["status"] != before {
+        update(client, &crd, "status").await?;
+    }
+    Ok(found.count)
+}
+
+fn lists(crd: &Value, version: &str) -> bool {
+    crd["spec"]["versions"].items().iter().any(|listed| listed["name"] == version)
+}
+
+/// The reason and the message of the condition.
+fn describe(crd: &Value, found: &Unmigrated) -> (&'static str, String) {
+    let (reason, advice) = match found.versions.iter().all(|version| lists(crd, version)) {
+        true => ("MigrationIncomplete", "status.storedVersions omits. Before you remove a version,"),
+        false => (
+            "VersionRemoved",
+            "the CRD no longer lists. If fields differ between the versions, first add the old one and its conversion again. Then",
+        ),
+    };
+    // A rewrite through another version could lose the fields that only the storage version has.
+    let spec = &crd["spec"];
+    let storage = spec["versions"]
+        .items()
+        .iter()
+        .find(|version| version["storage"] == true && version["served"] == true);
+    let resource =
+        [Some(&spec["names"]["plural"]), storage.map(|version| &version["name"]), Some(&spec["group"])];
+
+    let message = format!(
+        "{} of the objects, such as {}, are stored in {}, which {advice} rewrite the objects from any host with \
+         `kubectl get {} -A -o json | kubectl replace -f -`",
+        found.count,
+        found.examples.join(", "),
+        Vec::from_iter(found.versions.iter().cloned()).join(", "),
+        Vec::from_iter(resource.into_iter().flatten().map(JsonExt::str)).join("."),
+    );
+    (reason, message)
+}
