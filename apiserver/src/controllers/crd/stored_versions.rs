@@ -37,6 +37,8 @@ struct Checked {
     revision: i64,
     /// What the result depended on, besides the objects. Writing the condition must not cause the next scan.
     inputs: Value,
+    /// The reason of the condition that the CRD should have. It has another if the write met a conflict.
+    reason: Option<&'static str>,
     rescan: Option<Instant>,
 }
 
@@ -56,20 +58,27 @@ pub(super) async fn run(client: &Loopback, crds: &Cache) {
                 continue;
             }
             let crd = object.value();
-            let is_reported = meta::condition(&crd, CONDITION, "True").is_some();
+            let reported =
+                meta::condition(&crd, CONDITION, "True").map(|condition| condition["reason"].str());
             let inputs = json!([
                 crd["metadata"]["uid"],
                 crd["metadata"]["generation"],
                 crd["status"]["storedVersions"]
             ]);
-            let rescan = match checked.get(&object.name) {
-                Some(last) if last.inputs == inputs && last.rescan.is_some() == is_reported => last.rescan,
-                _ => match retries.run(client, &reference(&crds.resource, &crd), report(client, crd)).await {
-                    Some(count) => (count > 0).then(|| Instant::now() + RESCAN_INTERVAL),
-                    None => continue,
-                },
-            };
-            checked.insert(object.name.clone(), Checked { revision: object.revision, inputs, rescan });
+            if let Some(last) = checked.get_mut(&object.name)
+                && last.inputs == inputs
+                && last.reason == reported
+            {
+                last.revision = object.revision;
+            } else if let Some(reason) =
+                retries.run(client, &reference(&crds.resource, &crd), report(client, crd)).await
+            {
+                let rescan = reason.map(|_| Instant::now() + RESCAN_INTERVAL);
+                checked.insert(
+                    object.name.clone(),
+                    Checked { revision: object.revision, inputs, reason, rescan },
+                );
+            }
         }
 
         let rescan = checked.values().filter_map(|last| last.rescan).min();
@@ -77,13 +86,13 @@ pub(super) async fn run(client: &Loopback, crds: &Cache) {
     }
 }
 
-/// Sets or removes the condition of one CRD. Returns the number of unmigrated objects.
-async fn report(client: &Loopback, mut crd: Value) -> Result<usize, Error> {
+/// Sets or removes the condition of one CRD. Returns its reason.
+async fn report(client: &Loopback, mut crd: Value) -> Result<Option<&'static str>, Error> {
     // A CRD that never changed has had one storage version.
     if crd["metadata"]["generation"] == 1 || !names::is_established(&crd) {
-        return Ok(0);
+        return Ok(None);
     }
-    let Some(resource) = resources::stored(&crd) else { return Ok(0) };
+    let Some(resource) = resources::stored(&crd) else { return Ok(None) };
 
     let before = crd["status"].clone();
     let mut found = Unmigrated::default();
@@ -98,10 +107,10 @@ async fn report(client: &Loopback, mut crd: Value) -> Result<usize, Error> {
     });
     scan.await?;
 
+    let (reason, message) = describe(&crd, &found);
     if found.count == 0 {
         list(&mut crd["status"], "conditions").retain(|condition| condition["type"] != CONDITION);
     } else {
-        let (reason, message) = describe(&crd, &found);
         set_condition(&mut crd["status"], CONDITION, ("True", reason, &message), &clock::now());
         if crd["status"] != before {
             warn!(crd = meta::text(&crd, "name"), "{message}");
@@ -110,7 +119,7 @@ async fn report(client: &Loopback, mut crd: Value) -> Result<usize, Error> {
     if crd["status"] != before {
         update(client, &crd, "status").await?;
     }
-    Ok(found.count)
+    Ok((found.count > 0).then_some(reason))
 }
 
 fn lists(crd: &Value, version: &str) -> bool {
