@@ -211,12 +211,16 @@ pub(crate) struct AuthenticationArgs {
     /// it too.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub(crate) requestheader_allowed_names: Vec<String>,
+    /// Request headers in which a front proxy passes the user's UID. The default does not apply if
+    /// --requestheader-username-headers is given.
+    // A proxy that was set up for kube-apiserver may pass on a client's own UID header. This flag must precede the other
+    // one, or clap takes that one's default as given.
+    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Uid", value_name = "HEADER")]
+    #[arg(default_value_if("requestheader_username_headers", clap::builder::ArgPredicate::IsPresent, None))]
+    pub(crate) requestheader_uid_headers: Vec<String>,
     /// Request headers in which a front proxy passes the user name.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-User", value_name = "HEADER")]
     pub(crate) requestheader_username_headers: Vec<String>,
-    /// Request headers in which a front proxy passes the user's UID.
-    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Uid", value_name = "HEADER")]
-    pub(crate) requestheader_uid_headers: Vec<String>,
     /// Request headers in which a front proxy passes the user's groups.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group", value_name = "HEADER")]
     pub(crate) requestheader_group_headers: Vec<String>,

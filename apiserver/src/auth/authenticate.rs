@@ -14,7 +14,7 @@ use tracing::warn;
 use super::certificates::Certificates;
 use super::oidc::{Anonymous, Issuers};
 use super::token_file::parse_token_file;
-use super::tokens::Tokens;
+use super::tokens::{Claims, Tokens};
 use super::webhook::TokenWebhook;
 use crate::error::Error;
 use crate::metrics::AUTHENTICATIONS;
@@ -90,14 +90,15 @@ impl Authenticator {
                 warnings.add(IGNORED.to_owned());
             }
             if let Some(token) = token.filter(|token| !token.is_empty()) {
-                let found = self.token(token, &self.audiences).await;
+                let found = self.token(token, &self.audiences, warnings).await;
                 return found.map(|(user, _)| user).map_err(|_| Error::Unauthorized);
             }
+            if is_invalid {
+                self.certificates.log_rejection(&peer.certificates[0]);
+                return Err(Error::Unauthorized);
+            }
             let Anonymous { enabled, conditions } = &self.anonymous;
-            if is_invalid
-                || !enabled
-                || !conditions.is_empty() && conditions.iter().all(|one| one.path != path)
-            {
+            if !enabled || !conditions.is_empty() && conditions.iter().all(|one| one.path != path) {
                 return Err(Error::Unauthorized);
             }
             let groups = vec!["system:unauthenticated".to_owned()];
@@ -118,20 +119,41 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: &[String],
+        warnings: &Warnings,
     ) -> Result<(User, Vec<String>), String> {
-        let Some(claims) = self.tokens.claims(token) else {
-            let is_for_here = audiences.iter().any(|one| self.audiences.contains(one));
-            let user = if is_for_here { self.authenticate_other(token).await.transpose()? } else { None };
-            let found = match (user, &self.webhook) {
-                (None, Some(webhook)) => Box::pin(webhook.user(token, audiences)).await?,
-                (user, _) => user.map(|user| (user, Vec::new())),
-            };
-            let found =
-                found.map(|(user, own)| (authenticated(user), self.match_audiences(&own, audiences).1));
-            return found
-                .filter(|(_, common)| !common.is_empty())
-                .ok_or_else(|| "invalid bearer token".to_owned());
+        let local = match self.tokens.claims(token) {
+            Some(claims) => Some(self.service_account(token, &claims, audiences, warnings).await),
+            None if audiences.iter().any(|audience| self.audiences.contains(audience)) => {
+                let found = self.authenticate_other(token).await;
+                found.map(|user| Ok((user?, intersection(&self.audiences, audiences))))
+            }
+            None => None,
         };
+        let rejection = match local {
+            Some(Ok((user, common))) => return Ok((authenticated(user), common)),
+            Some(Err(why)) => why,
+            None => "invalid bearer token".to_owned(),
+        };
+
+        // The webhook may accept what the others reject, such as a known issuer's token for another audience.
+        if let Some(webhook) = &self.webhook
+            && let Some((user, own)) = Box::pin(webhook.user(token, audiences)).await?
+        {
+            let (_, common) = self.match_audiences(&own, audiences);
+            if !common.is_empty() {
+                return Ok((authenticated(user), common));
+            }
+        }
+        Err(rejection)
+    }
+
+    async fn service_account(
+        &self,
+        token: &str,
+        claims: &Claims,
+        audiences: &[String],
+        warnings: &Warnings,
+    ) -> Result<(User, Vec<String>), String> {
         let (own, common) = self.match_audiences(&claims.aud, audiences);
         if common.is_empty() {
             let (own, wanted) = (quoted(own), quoted(audiences));
@@ -139,8 +161,8 @@ impl Authenticator {
                 "[invalid bearer token, token audiences {own} is invalid for the target audiences {wanted}]"
             ));
         }
-        let user = self.tokens.user(&self.store, &self.caches, token, &claims).await;
-        user.map(|user| (authenticated(user), common)).map_err(|why| format!("[invalid bearer token, {why}]"))
+        let user = self.tokens.user(&self.store, &self.caches, token, claims, warnings).await;
+        user.map(|user| (user, common)).map_err(|why| format!("[invalid bearer token, {why}]"))
     }
 
     /// A token's audiences, and their intersection with `wanted`. A token without any is for this server alone.

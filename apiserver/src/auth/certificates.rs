@@ -1,7 +1,6 @@
 //! X.509 client certificate and front proxy (request header) authentication.
 //!
-//! The TLS handshake accepts certificates of either CA. Each request checks which CA it was, and that the chain is
-//! still valid.
+//! The TLS handshake proves only that the client holds its certificate's key. Each request verifies the chain here.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -20,6 +19,7 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
+use crate::clock::OncePerSecond;
 use crate::metrics::CERTIFICATE_EXPIRATION;
 use crate::request::{User, query};
 use crate::settings::{AuthenticationArgs, MAX_CONNECTIONS};
@@ -35,6 +35,7 @@ pub(crate) struct Certificates {
     client_ca: Option<Reloading<Arc<Ca>>>,
     proxy_ca: Option<Reloading<Arc<Ca>>>,
     flags: AuthenticationArgs,
+    rejection_log: OncePerSecond,
 }
 
 impl Certificates {
@@ -55,6 +56,7 @@ impl Certificates {
             client_ca: flags.client_ca_file.clone().map(reloading).transpose()?,
             proxy_ca: flags.requestheader_client_ca_file.clone().map(reloading).transpose()?,
             flags: flags.clone(),
+            rejection_log: OncePerSecond::default(),
         })
     }
 
@@ -70,6 +72,22 @@ impl Certificates {
         };
         let is_proxy = || verify(&self.proxy_ca).is_some_and(is_allowed_proxy);
         self.user_from_headers(headers).filter(|_| is_proxy()).or_else(|| verify(&self.client_ca))
+    }
+
+    /// Logs a certificate that caused a 401, since the response gives no reason.
+    pub(super) fn log_rejection(&self, leaf: &[u8]) {
+        if self.rejection_log.is_due()
+            && let Ok((_, certificate)) = X509Certificate::from_der(leaf)
+        {
+            tracing::warn!(
+                subject = format!("{:.200}", certificate.subject().to_string()),
+                issuer = format!("{:.200}", certificate.issuer().to_string()),
+                not_before = %certificate.validity().not_before,
+                not_after = %certificate.validity().not_after,
+                version = %certificate.version(),
+                "rejected a client certificate: it must be valid now, of X.509 version 3, and signed by the client CA for client authentication"
+            );
+        }
     }
 
     /// Removes the front proxy headers, which aggregated API servers would trust.
@@ -127,7 +145,7 @@ struct Ca {
     verifiers: Vec<(Arc<dyn ClientCertVerifier>, RangeInclusive<i64>)>,
     /// For each verifier, its certificate if that may not sign clients. It then only verifies itself.
     non_signing: Vec<Option<CertificateDer<'static>>>,
-    /// By the certificate's digest: its user, and the earliest expiry in its chain, in seconds.
+    /// By a chain's digest: its user, and its earliest expiry, in seconds.
     verified: Mutex<HashMap<[u8; 32], (User, i64)>>,
 }
 
@@ -159,9 +177,7 @@ impl Ca {
         now: UnixTime,
     ) -> Option<User> {
         let second = now.as_secs().cast_signed();
-        // ring's is several times faster on CPUs without SHA extensions.
-        let digest = ring::digest::digest(&ring::digest::SHA256, leaf);
-        let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
+        let digest = chain_digest(leaf, others);
         let known = self.verified.lock().get(&digest).filter(|(_, end)| second <= *end).cloned();
         let (user, end) = known.or_else(|| {
             // Go checks these constraints on every signer; webpki checks none on a root, and no key usage.
@@ -187,6 +203,17 @@ impl Ca {
         CERTIFICATE_EXPIRATION.observe((end - second) as f64);
         Some(user)
     }
+}
+
+/// Covers the intermediates too: a leaf that verified with them must not pass without them.
+fn chain_digest(leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> [u8; 32] {
+    // ring's is several times faster on CPUs without SHA extensions.
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    for certificate in others.iter().chain([leaf]) {
+        digest.update(&certificate.len().to_be_bytes());
+        digest.update(certificate);
+    }
+    digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 /// Whether basic constraints, key usage and extended key usage let a certificate sign client certificates.
@@ -305,6 +332,29 @@ mod tests {
                 .unwrap();
             assert_eq!(as_root.verify(leaf.der(), &[], UnixTime::now()).is_some(), expected);
             assert_eq!(trusted.verify(leaf.der(), &[intermediate], UnixTime::now()).is_some(), expected);
+            assert_eq!(trusted.verify(leaf.der(), &[], UnixTime::now()), None);
+        }
+    }
+
+    #[test]
+    fn the_uid_header_is_trusted_only_if_named_or_with_the_default_user_header() {
+        use clap::Parser;
+        let headers = [("x-remote-user", "ann"), ("x-remote-uid", "7")];
+        let headers: HeaderMap = headers
+            .into_iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect();
+        let user_header = "--requestheader-username-headers=X-Remote-User";
+
+        for (flags, uid) in [
+            (&[][..], "7"),
+            (&[user_header], ""),
+            (&[user_header, "--requestheader-uid-headers=X-Remote-Uid"], "7"),
+        ] {
+            let settings =
+                crate::settings::Settings::parse_from(["", "--etcd-servers=unused"].iter().chain(flags));
+            let user = Certificates::new(&settings.authentication).unwrap().user_from_headers(&headers);
+            assert_eq!(user.unwrap().uid, uid, "{flags:?}");
         }
     }
 }

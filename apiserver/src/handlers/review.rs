@@ -14,7 +14,7 @@ use crate::auth::{Authenticator, Authorizer, selectors};
 use crate::clock;
 use crate::error::Error;
 use crate::registry::{Review, meta};
-use crate::request::{Access, Request, User};
+use crate::request::{Access, Request, User, Warnings};
 
 /// Evaluates the review.
 pub(super) async fn run(handlers: &Handlers, request: &Request, review: Review) -> Result<Reply, Error> {
@@ -22,8 +22,12 @@ pub(super) async fn run(handlers: &Handlers, request: &Request, review: Review) 
     let mut object = read_as(request, &resource.group, &resource.version, &resource.kind)?;
     meta::wipe_system_fields(&mut object);
     track_managed_fields(request, Expected::resource(&request.resource), None, &mut object);
-    let attributes = attributes(request, Operation::Create, "");
+
+    let name = meta::text(&object, "name").to_owned();
+    let attributes = attributes(request, Operation::Create, &name);
     handlers.admission.mutate(&attributes, &mut object).await?;
+    handlers.admission.validate(&attributes, &object).await?;
+
     let status = match review {
         Review::WhoAmI => {
             object["metadata"] = json!({"creationTimestamp": clock::now()});
@@ -37,7 +41,6 @@ pub(super) async fn run(handlers: &Handlers, request: &Request, review: Review) 
         }
         Review::Access | Review::SelfAccess => access(handlers, request, review, &object).await?,
     };
-    handlers.admission.validate(&attributes, &object).await?;
     object["status"] = status;
     Ok(Reply::value(&object, true))
 }
@@ -50,7 +53,7 @@ async fn token(authenticator: &Authenticator, object: &Value) -> Result<Value, E
     let requested: Vec<String> =
         serde_json::from_value(object["spec"]["audiences"].clone()).unwrap_or_default();
     let audiences = if requested.is_empty() { authenticator.audiences.to_vec() } else { requested };
-    Ok(match authenticator.token(token, &audiences).await {
+    Ok(match authenticator.token(token, &audiences, &Warnings::default()).await {
         Ok((user, audiences)) => json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
         Err(why) => json!({"user": {}, "error": why}),
     })

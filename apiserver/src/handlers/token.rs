@@ -102,6 +102,9 @@ pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Rep
     let token = handlers.authenticator.tokens.sign(&claims);
     let token =
         token.ok_or_else(|| Error::internal("failed to generate token: this server has no signing key"))?;
+    request
+        .warnings
+        .annotate("authentication.kubernetes.io/issued-credential-id", format!("JTI={}", claims.jti));
     let expires = clock::format(now + SignedDuration::from_secs(seconds));
     wanted["status"] = json!({"token": token, "expirationTimestamp": expires});
     Ok(Reply::value(&wanted, true))

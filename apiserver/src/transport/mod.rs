@@ -2,6 +2,7 @@
 //! encode the response.
 
 mod grpc;
+mod handshake;
 mod peer_pods;
 mod rest;
 pub(crate) mod serving;

@@ -9,6 +9,7 @@ use process::Reloading;
 use process::tls::read;
 use rustls::ServerConfig;
 
+use super::handshake::request_client_certificate;
 use crate::settings::Settings;
 use crate::tls::{identity, paths};
 
@@ -37,9 +38,13 @@ pub(crate) fn server(settings: &Settings, address: IpAddr) -> anyhow::Result<Rel
             Some(given) => given,
             None => self_signed(&serving.cert_dir, address)?,
         };
+        let config = serving.tls.server_config(&certificate, &key, None)?;
+        if cas.is_empty() {
+            return Ok(config);
+        }
+
         let texts = cas.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
-        let ca = (!texts.is_empty()).then(|| texts.join(&b'\n'));
-        Ok(serving.tls.server_config(&certificate, &key, ca.as_deref())?)
+        Ok(request_client_certificate(&config, &texts.join(&b'\n'))?)
     })
 }
 

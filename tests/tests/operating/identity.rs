@@ -1,15 +1,22 @@
 //! Authentication and authorization by certificates, front proxies and webhooks.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use process::jwt::SigningKey;
+use proto::windlass::GetRequest;
+use proto::windlass::api_client::ApiClient;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rustls::{ClientConnection, HandshakeKind, StreamOwned};
 use serde_json::{Value, json};
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
 
-use crate::fixture::{Fixture, MAPS, NONE, named};
+use crate::fixture::{Fixture, MAPS, NONE, PODS, named};
 
 /// Creates a CA for a flag, and for each user a file of that name with certificate and key.
 fn create_ca(fixture: &Fixture, flag: &str, users: &[&str]) -> Result<String> {
@@ -77,6 +84,56 @@ fn only_a_front_proxy_may_assert_a_user() -> Result<()> {
 }
 
 #[test]
+fn a_foreign_certificate_gives_no_identity_on_any_path() -> Result<()> {
+    let fixture = Fixture::new()?;
+    // The second CA of each flag has the name of the first, and another key.
+    create_ca(&fixture, "client-ca-file", &["client"])?;
+    create_ca(&fixture, "requestheader-client-ca-file", &["proxy"])?;
+    let clients = create_ca(&fixture, "client-ca-file", &["known"])?;
+    let proxies = create_ca(&fixture, "requestheader-client-ca-file", &[])?;
+    let server = ApiServer::start_with(Store::Windlass, &[&clients, &proxies])?;
+    let ca = fs::read(server.certificate())?;
+
+    for (name, status, beside_token) in
+        [("client", 401, "alice"), ("proxy", 401, "alice"), ("known", 403, "known")]
+    {
+        let headers = ["Authorization: Bearer alice-token", "X-Remote-User: carol"];
+        assert_eq!(whoami(&server, &fixture.path(name), &headers)?["username"], beside_token);
+
+        let pem = fs::read(fixture.path(name))?;
+        let tls = Arc::new(process::tls::client_config(&ca, Some((&pem, &pem)))?);
+        for (path, headers, is_resumed) in [
+            ("", "Accept: */*", false),
+            ("", "Accept: */*", true),
+            ("", "X-Remote-User: carol\r\nX-Remote-Group: system:masters", true),
+            ("/a/exec", "Connection: Upgrade\r\nUpgrade: SPDY/3.1", true),
+        ] {
+            let session = ClientConnection::new(tls.clone(), "127.0.0.1".try_into()?)?;
+            let mut stream = StreamOwned::new(session, TcpStream::connect(server.address())?);
+            write!(stream, "GET {PODS}{path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n")?;
+            let mut line = [0; 12];
+            stream.read_exact(&mut line)?;
+            assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {status}"), "{name}, {headers}");
+            assert_eq!(stream.conn.handshake_kind() == Some(HandshakeKind::Resumed), is_resumed);
+        }
+
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(&ca))
+            .identity(Identity::from_pem(&pem, &pem));
+        let channel = fixture
+            .runtime
+            .block_on(Endpoint::from_shared(server.url.clone())?.tls_config(tls)?.connect())?;
+        let rejection =
+            fixture.runtime.block_on(ApiClient::new(channel).get(GetRequest::default())).unwrap_err();
+        assert_eq!(
+            rejection.code(),
+            if status == 401 { tonic::Code::Unauthenticated } else { tonic::Code::PermissionDenied }
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn no_server_starts_whose_clients_could_all_pass_for_proxies() -> Result<()> {
     let fixture = Fixture::new()?;
     let clients = create_ca(&fixture, "client-ca-file", &[])?;
@@ -96,6 +153,7 @@ fn webhooks_authenticate_and_authorize() -> Result<()> {
         let user = json!({"username": "carol", "groups": ["ops"]});
         match spec["token"].as_str() {
             Some("elsewhere-token") => json!({"authenticated": true, "user": user, "audiences": ["vault"]}),
+            Some(jwt) if jwt.contains('.') => json!({"authenticated": true, "user": user}),
             token => json!({"authenticated": token == Some("carol-token"), "user": user}),
         }
     })?;
@@ -116,6 +174,17 @@ fn webhooks_authenticate_and_authorize() -> Result<()> {
     // RBAC allows both.
     server.request("carol", "GET /api", NONE, 200)?;
     server.request("carol", "GET /version", NONE, 403)?;
+
+    // The webhook is also asked about a token that another authenticator rejected, here for its audience.
+    let accounts = "POST /api/v1/namespaces/default/serviceaccounts";
+    server.request("admin", accounts, &named("a"), 201)?;
+    let issued = server.request(
+        "admin",
+        &format!("{accounts}/a/token"),
+        &json!({"spec": {"audiences": ["vault"]}}),
+        201,
+    )?;
+    assert_eq!(server.curl(MAPS, &["--oauth2-bearer", issued["status"]["token"].as_str().unwrap()])?.0, 200);
 
     drop(fixture);
     server.request("alice", "GET /api", NONE, 200)?;

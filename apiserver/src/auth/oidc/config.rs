@@ -20,7 +20,7 @@ pub(in crate::auth) struct Configuration {
 }
 
 /// Whether anonymous requests are allowed, and on which paths.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(in crate::auth) struct Anonymous {
     pub(in crate::auth) enabled: bool,
@@ -30,7 +30,7 @@ pub(in crate::auth) struct Anonymous {
 }
 
 /// A path that allows anonymous requests.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub(in crate::auth) struct Condition {
     pub(in crate::auth) path: String,

@@ -28,6 +28,7 @@ pub(super) struct Keys {
     client: https::Client,
     issuer: String,
     discovery: String,
+    ca: String,
     pub(super) known: ArcSwap<Vec<Key>>,
     /// The minimum time from the end of one fetch to the next.
     pub(super) min_fetch_interval: Duration,
@@ -71,10 +72,16 @@ impl Keys {
             ),
             issuer: issuer.url.clone(),
             discovery,
+            ca: issuer.certificate_authority.clone(),
             known: ArcSwap::default(),
             min_fetch_interval: MIN_FETCH_INTERVAL,
             last: Mutex::new(watch::channel(None).1),
         })
+    }
+
+    /// Whether both fetch from the same place, and trust the same CA.
+    pub(super) fn has_same_source(&self, other: &Self) -> bool {
+        self.issuer == other.issuer && self.discovery == other.discovery && self.ca == other.ca
     }
 
     /// Fetches the keys again, subject to the rate limit.

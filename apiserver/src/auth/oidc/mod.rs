@@ -5,11 +5,11 @@ mod keys;
 mod mapping;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use futures_util::future::try_join_all;
 use process::jwt::{Algorithm, Token};
 use serde_json::Value;
 use tracing::{info, warn};
@@ -19,6 +19,7 @@ use config::{Configuration, Jwt};
 use keys::Keys;
 use mapping::Mapping;
 
+use crate::clock::OncePerSecond;
 use crate::request::User;
 use crate::settings::{AuthenticationArgs, read_file};
 
@@ -43,8 +44,9 @@ pub(crate) struct Issuers {
     issuers: ArcSwap<Vec<Issuer>>,
     /// The file content that the issuers were first built from.
     text: String,
-    /// The second in which a rejection was last logged.
-    last_logged: AtomicI64,
+    /// The settings at the start, which no reload changes.
+    anonymous: Option<Anonymous>,
+    rejection_log: OncePerSecond,
 }
 
 struct Issuer {
@@ -71,38 +73,68 @@ impl Issuers {
         };
         let issuers = build(&configuration.jwt, algorithms)?;
         let issuers = ArcSwap::from_pointee(issuers);
-        Ok((Self { issuers, text, last_logged: AtomicI64::default() }, configuration.anonymous))
+        let anonymous = configuration.anonymous.clone();
+        Ok((
+            Self { issuers, text, anonymous, rejection_log: OncePerSecond::default() },
+            configuration.anonymous,
+        ))
     }
 
-    /// Reloads `--authentication-config` or `--oidc-ca-file` when it changes. An invalid file is ignored.
+    /// Reloads `--authentication-config` or `--oidc-ca-file` when it changes. A failed reload changes nothing,
+    /// and is retried.
     pub(crate) async fn watch(&self, flags: &AuthenticationArgs) {
         let Some(path) = flags.authentication_config.as_ref().or(flags.oidc.oidc_ca_file.as_ref()) else {
             return;
         };
-        let mut last = self.text.clone();
+        let mut applied = self.text.clone();
+        let mut last_failure = None;
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
-            let Ok(text) = read_file(path) else { continue };
-            if text == last {
-                continue;
-            }
-            let built = match flags.authentication_config {
-                Some(_) => Configuration::parse(&text, &flags.service_account_issuer)
-                    .and_then(|configuration| build(&configuration.jwt, &ALGORITHMS)),
-                None => Configuration::of(flags)
-                    .and_then(|configuration| build(&configuration.jwt, &flags.oidc.oidc_signing_algs)),
-            };
-            match built {
-                Ok(issuers) => {
+            let result = match read_file(path) {
+                Ok(text) if text == applied => Ok(()),
+                Ok(text) => self.reload(flags, &text).await.map(|()| {
                     info!(path = %path.display(), "reloaded the authentication configuration");
-                    self.issuers.store(Arc::new(issuers));
-                }
-                Err(why) => {
-                    warn!(path = %path.display(), "cannot reload the authentication configuration; keeping the previous one: {why:#}")
-                }
+                    applied = text;
+                }),
+                Err(error) => Err(error),
+            };
+
+            let failure = result.err().map(|error| format!("{error:#}"));
+            if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
+                warn!(path = %path.display(), "cannot reload the authentication configuration; keeping the previous one: {why}");
             }
-            last = text;
+            last_failure = failure;
         }
+    }
+
+    async fn reload(&self, flags: &AuthenticationArgs, text: &str) -> anyhow::Result<()> {
+        let (configuration, algorithms) = match flags.authentication_config {
+            Some(_) => (Configuration::parse(text, &flags.service_account_issuer)?, &ALGORITHMS[..]),
+            None => (Configuration::of(flags)?, &flags.oidc.oidc_signing_algs[..]),
+        };
+        self.replace(build(&configuration.jwt, algorithms)?).await?;
+
+        if configuration.anonymous != self.anonymous {
+            warn!("the change of anonymous in the authentication configuration applies only after a restart");
+        }
+        Ok(())
+    }
+
+    /// Puts issuers in force once the new ones among them have served their keys, so that a typo locks nobody out.
+    async fn replace(&self, mut issuers: Vec<Issuer>) -> anyhow::Result<()> {
+        let current = self.issuers.load_full();
+        let mut fetches = Vec::new();
+        for issuer in &mut issuers {
+            match current.iter().find(|known| known.keys.has_same_source(&issuer.keys)) {
+                // An outage of this issuer must not delay a change that withdraws access.
+                Some(known) => issuer.keys = known.keys.clone(),
+                None => fetches.push(issuer.keys.refresh()),
+            }
+        }
+        try_join_all(fetches).await.map_err(anyhow::Error::msg)?;
+
+        self.issuers.store(Arc::new(issuers));
+        Ok(())
     }
 
     /// Authenticates a token. `None` if its issuer is not configured.
@@ -120,8 +152,7 @@ impl Issuers {
 
     /// Logs why a token was rejected, once a second: anybody can send wrong ones.
     fn log_rejection(&self, issuer: &str, why: &str) {
-        let second = now();
-        if self.last_logged.swap(second, Ordering::Relaxed) != second {
+        if self.rejection_log.is_due() {
             let why: String = why.chars().take(300).collect();
             warn!(issuer, error = why, "rejected an OIDC token");
         }
@@ -192,7 +223,7 @@ fn check_times(claims: &Value, now: i64) -> Result<(), String> {
         }
     };
     time("iat")?;
-    if time("exp")?.ok_or("claim exp is missing")? < now as f64 {
+    if time("exp")?.ok_or("claim exp is missing")?.floor() <= now as f64 {
         return Err("token is expired".to_owned());
     }
     if time("nbf")?.is_some_and(|from| from > (now + CLOCK_SKEW_SECONDS) as f64) {

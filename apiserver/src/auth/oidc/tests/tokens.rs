@@ -2,7 +2,7 @@
 
 use std::io::Read;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::routing::get;
 use axum::{Json, Router};
@@ -29,6 +29,7 @@ struct Provider {
     /// The published keys. Requests fail on `None`, and hang while the test holds the lock.
     keys: Arc<Mutex<Option<Vec<Value>>>>,
     fetches: Arc<AtomicUsize>,
+    jwt: Jwt,
     issuers: Issuers,
 }
 
@@ -53,15 +54,21 @@ impl Provider {
             .route("/keys", get(publish));
         tokio::spawn(server.run(router, Drain::new()));
 
-        let jwt = serde_json::from_value(json!({
+        let jwt: Jwt = serde_json::from_value(json!({
             "issuer": {"url": url, "audiences": ["shop"], "certificateAuthority": certificate},
             "claimMappings": {"username": {"claim": "sub", "prefix": ""}},
-        }));
-        let mut built = build(&[jwt.unwrap()], &ALGORITHMS).unwrap();
+        }))
+        .unwrap();
+        let mut built = build(std::slice::from_ref(&jwt), &ALGORITHMS).unwrap();
         Arc::get_mut(&mut built[0].keys).unwrap().min_fetch_interval = min_fetch_interval;
         let issuers = ArcSwap::from_pointee(built);
-        let issuers = Issuers { issuers, text: String::new(), last_logged: AtomicI64::default() };
-        Self { url, keys, fetches, issuers }
+        let issuers = Issuers {
+            issuers,
+            text: String::new(),
+            anonymous: None,
+            rejection_log: OncePerSecond::default(),
+        };
+        Self { url, keys, fetches, jwt, issuers }
     }
 
     async fn publish(&self, keys: &[(&str, &KeyPair)]) {
@@ -224,4 +231,40 @@ async fn rejections_are_logged_with_a_rate_limit() {
     let text = String::from_utf8_lossy(&text[..length]);
     let last_logged = text.matches("token is expired").count();
     assert!((1..50).contains(&last_logged) && text.contains(&provider.url) && !text.contains(&old), "{text}");
+}
+
+#[test]
+fn a_token_is_expired_from_the_start_of_its_exp_second() {
+    assert!(check_times(&json!({"exp": 100}), 99).is_ok());
+    assert!(check_times(&json!({"exp": 100}), 100).is_err());
+}
+
+#[tokio::test]
+async fn a_reload_waits_for_new_issuers_only() {
+    let key = pair();
+    let old = Provider::start(LONG).await;
+    let new = Provider::start(LONG).await;
+    old.publish(&[("a", &key)]).await;
+    let reload = async |jwt: Jwt| old.issuers.replace(build(&[jwt], &ALGORITHMS).unwrap()).await;
+    let token = old.token(None, &key);
+
+    let mut wrong_url = old.jwt.clone();
+    wrong_url.issuer.url += "/typo";
+    let mut wrong_ca = old.jwt.clone();
+    wrong_ca.issuer.certificate_authority.clone_from(&new.jwt.issuer.certificate_authority);
+    for jwt in [wrong_url, wrong_ca, new.jwt.clone()] {
+        reload(jwt).await.unwrap_err();
+        assert_eq!(old.login(&token).await.unwrap(), "ann");
+    }
+
+    *old.keys.lock().await = None;
+    let mut prefixed = old.jwt.clone();
+    prefixed.claim_mappings.username.prefix = Some("id:".to_owned());
+    reload(prefixed).await.unwrap();
+    assert_eq!(old.login(&token).await.unwrap(), "id:ann");
+
+    new.publish(&[("a", &key)]).await;
+    reload(new.jwt.clone()).await.unwrap();
+    assert_eq!(old.login(&new.token(None, &key)).await.unwrap(), "ann");
+    assert!(old.issuers.user(&token).await.is_none());
 }
