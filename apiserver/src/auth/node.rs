@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use api::json::JsonExt;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
+use serde_json::json;
 
 use super::authorize::Decision;
 use super::references::{Kind, References};
@@ -193,23 +195,46 @@ pub(crate) async fn bound_volumes(
 ) -> Result<Vec<Arc<PersistentVolume>>, Error> {
     let (claims, volumes) =
         (caches.of("", "persistentvolumeclaims").await?, caches.of("", "persistentvolumes").await?);
-    let volume = |(namespace, name): &(String, String)| {
-        let claim = claims.get(namespace, name)?.typed::<PersistentVolumeClaim>()?;
-        let volume =
-            volumes.get("", claim.spec.as_ref()?.volume_name.as_ref()?)?.typed::<PersistentVolume>()?;
-        let owner = volume.spec.as_ref()?.claim_ref.as_ref()?;
-        (owner.namespace.as_ref() == Some(namespace) && owner.name.as_ref() == Some(name)).then_some(volume)
-    };
-    Ok(claimed.iter().filter_map(volume).collect())
+
+    let mut found = Vec::new();
+    for (namespace, name) in claimed {
+        let Some(claim) =
+            claims.get(namespace, name).and_then(|claim| claim.typed::<PersistentVolumeClaim>())
+        else {
+            continue;
+        };
+        let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+        // A binding is written to the volume first. Until the claim has it too, the UID rules out the released volumes
+        // of earlier claims with this name.
+        let candidates =
+            bound.map_or_else(|| volumes.list(""), |bound| Vec::from_iter(volumes.get("", bound)));
+        let names_claim = |volume: &Arc<PersistentVolume>| {
+            volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).is_some_and(|owner| {
+                owner.namespace.as_ref() == Some(namespace)
+                    && owner.name.as_ref() == Some(name)
+                    && (bound.is_some() || owner.uid.is_none() || owner.uid == claim.metadata.uid)
+            })
+        };
+        found.extend(
+            candidates.iter().filter_map(|volume| volume.typed::<PersistentVolume>()).filter(names_claim),
+        );
+    }
+    Ok(found)
 }
 
+/// Whether a kubelet needs the Secret to mount the volume. Upstream's kubelet also mounts in-tree volumes.
 fn needs_secret(volume: &PersistentVolume, namespace: &str, name: &str) -> bool {
-    let Some(csi) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { return false };
-    let secrets = [&csi.node_publish_secret_ref, &csi.node_stage_secret_ref, &csi.node_expand_secret_ref];
-    secrets
-        .into_iter()
-        .flatten()
-        .any(|secret| secret.namespace.as_deref() == Some(namespace) && secret.name.as_deref() == Some(name))
+    const REFERENCES: [&str; 4] =
+        ["secretRef", "nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
+    let spec = json!(volume.spec);
+    let default_namespace = spec["claimRef"]["namespace"].str();
+
+    spec.members()
+        .flat_map(|(_, source)| REFERENCES.map(|field| (&source[field]["namespace"], &source[field]["name"])))
+        .chain([(&spec["azureFile"]["secretNamespace"], &spec["azureFile"]["secretName"])])
+        .any(|(own_namespace, own_name)| {
+            own_name == name && own_namespace.as_str().unwrap_or(default_namespace) == namespace
+        })
 }
 
 fn reject(why: &str) -> Result<(), String> {
@@ -282,8 +307,6 @@ fn own_node(node: &str, access: &Access) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -292,5 +315,25 @@ mod tests {
         let volume: PersistentVolume = serde_json::from_value(volume).unwrap();
         assert!(is_local_to(&volume, "n1") && !is_local_to(&volume, "n2"));
         assert!(!is_local_to(&PersistentVolume::default(), "n1"));
+    }
+
+    #[test]
+    fn a_volume_grants_the_secrets_that_a_kubelet_mounts_it_with() {
+        let csi =
+            |field: &str| json!({"driver": "d", "volumeHandle": "h", field: {"namespace": "a", "name": "s"}});
+        for (kind, source, expected) in [
+            ("csi", csi("nodeStageSecretRef"), true),
+            ("csi", csi("controllerPublishSecretRef"), false),
+            ("azureFile", json!({"shareName": "x", "secretName": "s"}), true),
+            ("flexVolume", json!({"driver": "d", "secretRef": {"name": "s"}}), true),
+            ("flexVolume", json!({"driver": "d", "secretRef": {"namespace": "b", "name": "s"}}), false),
+        ] {
+            let volume = json!({"metadata": {}, "spec": {"claimRef": {"namespace": "a"}, kind: source}});
+            assert_eq!(
+                needs_secret(&serde_json::from_value(volume).unwrap(), "a", "s"),
+                expected,
+                "{source}"
+            );
+        }
     }
 }
