@@ -1,5 +1,6 @@
 //! Fetches the discovery and OpenAPI documents of aggregated API servers, and merges them into this server's.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use api::json::JsonExt;
@@ -20,6 +21,8 @@ const AGGREGATED: &str = "application/json;v=v2;g=apidiscovery.k8s.io;as=APIGrou
 pub(crate) struct Documents {
     /// In the format of aggregated discovery.
     pub(super) resources: Vec<Value>,
+    /// Whether the last fetch of `resources` succeeded.
+    pub(super) is_current: bool,
     /// The server's whole OpenAPI v2 document.
     v2: Option<Bytes>,
     etag: String,
@@ -40,7 +43,9 @@ impl Documents {
 /// Fetches the documents. Those that cannot be fetched keep their previous content.
 pub(crate) async fn fetch_documents(egress: &Egress, delegate: &Delegate) -> Arc<Documents> {
     let known = &delegate.documents;
-    let resources = resources(egress, delegate).await.unwrap_or_else(|| known.resources.clone());
+    let resources = resources(egress, delegate).await;
+    let is_current = resources.is_some();
+    let resources = resources.unwrap_or_else(|| known.resources.clone());
     let headers = [(header::IF_NONE_MATCH, known.etag.as_str()), (header::ACCEPT, "application/json")];
     let headers = if known.etag.is_empty() { &headers[1..] } else { &headers[..] };
     let (v2, etag, v3) = match get(egress, delegate, "/openapi/v2", headers).await {
@@ -53,7 +58,7 @@ pub(crate) async fn fetch_documents(egress: &Egress, delegate: &Delegate) -> Arc
         }
         _ => (known.v2.clone(), known.etag.clone(), known.v3.clone()),
     };
-    Arc::new(Documents { resources, v2, etag, v3 })
+    Arc::new(Documents { resources, is_current, v2, etag, v3 })
 }
 
 async fn resources(egress: &Egress, delegate: &Delegate) -> Option<Vec<Value>> {
@@ -62,15 +67,30 @@ async fn resources(egress: &Egress, delegate: &Delegate) -> Option<Vec<Value>> {
         get(egress, delegate, "/apis", &[(header::ACCEPT, AGGREGATED)]).await
         && let Some(all) = parse(&text).filter(|all| all["kind"] == "APIGroupDiscoveryList")
     {
-        let groups = all["items"].as_array()?.iter();
-        let mut versions = groups
-            .filter(|group| group["metadata"]["name"] == *delegate.group)
-            .flat_map(|group| group["versions"].items().iter());
-        return versions.find(|one| one["version"] == *delegate.version)?["resources"].as_array().cloned();
+        return Some(from_aggregated(&all, &delegate.group, &delegate.version));
     }
     let path = format!("/{}", delegate.path());
     let (code, _, text) = get(egress, delegate, &path, &[(header::ACCEPT, "application/json")]).await.ok()?;
     Some(from_unaggregated(&parse(&text).filter(|_| code.is_success())?))
+}
+
+/// The resources of one group version in an `APIGroupDiscoveryList`.
+fn from_aggregated(list: &Value, group: &str, version: &str) -> Vec<Value> {
+    let groups = list["items"].items().iter().filter(|entry| entry["metadata"]["name"] == group);
+    let found = groups.flat_map(|entry| entry["versions"].items()).find(|entry| entry["version"] == version);
+
+    let mut resources = found.map(|entry| entry["resources"].items().to_vec()).unwrap_or_default();
+    resources.iter_mut().for_each(default_response_kind);
+    resources
+}
+
+/// Older clients crash on a resource or subresource without a `responseKind`.
+fn default_response_kind(entry: &mut Value) {
+    if entry.is_object() && entry["responseKind"].is_null() {
+        entry["responseKind"] = json!({"group": "", "version": "", "kind": ""});
+    }
+    let subresources = entry.get_mut("subresources").and_then(Value::as_array_mut);
+    subresources.into_iter().flatten().for_each(default_response_kind);
 }
 
 /// Converts an `APIResourceList` to the resources of aggregated discovery.
@@ -79,7 +99,19 @@ fn from_unaggregated(list: &Value) -> Vec<Value> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let entries = list["resources"].items();
     let kind = |entry: &Value| json!({"group": text(&entry["group"]), "version": text(&entry["version"]), "kind": entry["kind"]});
-    for entry in entries.iter().filter(|entry| !text(&entry["name"]).contains('/')) {
+
+    // Custom metrics, for one, are subresources of resources that their server does not list.
+    let mut names: HashSet<_> = entries.iter().map(|entry| entry["name"].str()).collect();
+    let mut unlisted = Vec::new();
+    for entry in entries {
+        if let Some((parent, _)) = entry["name"].str().split_once('/')
+            && names.insert(parent)
+        {
+            unlisted.push(json!({"name": parent, "namespaced": entry["namespaced"], "kind": ""}));
+        }
+    }
+
+    for entry in entries.iter().filter(|entry| !text(&entry["name"]).contains('/')).chain(&unlisted) {
         let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let mut resource = json!({"resource": entry["name"], "responseKind": kind(entry), "scope": scope,
             "singularResource": text(&entry["singularName"]), "verbs": entry["verbs"]});
@@ -168,5 +200,24 @@ mod tests {
             "verbs": ["get"], "shortNames": ["fl"],
             "subresources": [{"subresource": "status", "responseKind": kind, "verbs": ["update"]}]}]);
         assert_eq!(Value::from(from_unaggregated(&list)), expected);
+    }
+
+    #[test]
+    fn a_subresource_without_a_parent_gets_one() {
+        let resources =
+            from_unaggregated(&json!({"resources": [{"name": "pods/rate"}, {"name": "pods/lag"}]}));
+        assert_eq!(resources.len(), 1);
+        assert_eq!(resources[0]["resource"], "pods");
+        assert_eq!(resources[0]["subresources"][1]["subresource"], "lag");
+    }
+
+    #[test]
+    fn every_entry_has_a_response_kind() {
+        let version = json!({"version": "v1", "resources": [{"subresources": [{}]}]});
+        let list = json!({"items": [{"metadata": {"name": "g"}, "versions": [version]}]});
+        let kind = json!({"group": "", "version": "", "kind": ""});
+        let expected = json!({"responseKind": kind, "subresources": [{"responseKind": kind}]});
+        assert_eq!(from_aggregated(&list, "g", "v1"), [expected]);
+        assert!(from_aggregated(&list, "g", "v2").is_empty());
     }
 }

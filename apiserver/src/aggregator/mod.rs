@@ -3,9 +3,11 @@
 //! [`documents`] fetches what such a server serves, and [`proxy`] forwards requests to it.
 
 mod documents;
+mod priorities;
 mod proxy;
 
 pub(crate) use documents::{Documents, fetch_documents, merge_v2, merge_v3};
+pub(crate) use priorities::BUILTIN_PRIORITIES;
 pub(crate) use proxy::{forward, get};
 
 use std::sync::Arc;
@@ -46,7 +48,7 @@ impl Delegate {
 
     /// The version's entry in aggregated discovery.
     pub(crate) fn discovery(&self) -> Value {
-        let freshness = if self.is_available { "Current" } else { "Stale" };
+        let freshness = if self.is_available && self.documents.is_current { "Current" } else { "Stale" };
         let mut version = json!({"version": self.version, "freshness": freshness});
         if !self.documents.resources.is_empty() {
             version["resources"] = self.documents.resources.clone().into();

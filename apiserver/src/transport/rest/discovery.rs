@@ -11,6 +11,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::aggregator::BUILTIN_PRIORITIES;
 use crate::resource_metrics as metrics;
 use crate::resource_metrics::documents;
 use crate::scheme::{Scheme, version_rank};
@@ -27,24 +28,34 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
     let (custom, delegates) = (scheme.custom(), scheme.delegates());
     let custom = custom.iter().map(|one| (one.group.as_str(), one.version.as_str(), CUSTOM_PRIORITIES));
     let delegates = delegates.iter().map(|one| (one.group.as_str(), one.version.as_str(), one.priorities));
-    let mut others: Vec<_> = custom.chain(delegates).collect();
+    let builtin = scheme
+        .enabled
+        .iter()
+        .map(|resource| (&*resource.group, &*resource.version, builtin_priorities(resource)));
+    let mut versions: Vec<_> = builtin.collect();
+    versions.dedup();
+    let builtin = versions.clone();
+    let is_own_version = |(group, version, _): &(&str, &str, _)| {
+        !builtin.iter().any(|known| known.0 == *group && known.1 == *version)
+    };
+    versions.extend(custom.filter(is_own_version).chain(delegates));
     if scheme.is_resource_metrics(metrics::GROUP, metrics::VERSION) {
-        others.push((metrics::GROUP, metrics::VERSION, metrics::PRIORITIES));
+        versions.push((metrics::GROUP, metrics::VERSION, metrics::PRIORITIES));
     }
     let mut priorities: HashMap<&str, i32> = HashMap::new();
-    for (group, _, (priority, _)) in &others {
+    for (group, _, (priority, _)) in &versions {
         let highest = priorities.entry(group).or_default();
         *highest = (*highest).max(*priority);
     }
-    others.sort_by(|one, other| {
+    versions.sort_by(|one, other| {
         let [one, other] = [one, other].map(|(group, version, (_, priority))| {
             (Reverse(priorities[group]), *group, Reverse(*priority), version_rank(version))
         });
         one.cmp(&other)
     });
-    let builtin = scheme.enabled.iter().map(|one| (one.group.as_str(), one.version.as_str()));
+
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for (group, version) in builtin.chain(others.iter().map(|(group, version, _)| (*group, *version))) {
+    for (group, version, _) in versions {
         if group.is_empty() {
             continue;
         }
@@ -59,12 +70,25 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
     groups
 }
 
+/// The aggregator's own group has no APIService, and precedes all others.
+fn builtin_priorities(resource: &Resource) -> (i32, i32) {
+    let found = BUILTIN_PRIORITIES
+        .iter()
+        .find(|(group, version, ..)| *group == resource.group && *version == resource.version);
+    found.map_or((i32::MAX, 0), |&(_, _, group, version)| (group, version))
+}
+
+/// The resources of a group version. A CRD cannot add to a built-in one.
 fn of_version(scheme: &Scheme, group: &str, version: &str) -> Vec<Arc<Resource>> {
     let is_it = |resource: &Arc<Resource>| resource.group == group && resource.version == version;
-    let builtin = scheme.enabled.iter().filter(|resource| is_it(resource)).cloned();
+    let builtin: Vec<_> = scheme.enabled.iter().filter(|resource| is_it(resource)).cloned().collect();
+    if !builtin.is_empty() {
+        return builtin;
+    }
+
     let mut custom: Vec<_> = scheme.custom().into_iter().filter(is_it).collect();
     custom.sort_by(|a, b| a.plural.cmp(&b.plural));
-    builtin.chain(custom).collect()
+    custom
 }
 
 /// The document at `/api`.
