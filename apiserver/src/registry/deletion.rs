@@ -50,7 +50,12 @@ pub(crate) fn plan_deletion(
 ) -> Result<Deletion, Error> {
     check_preconditions(resource, old, options)?;
     let strategy = strategy(resource);
-    if let Some(deletion) = (strategy.check_delete)(resource, old, now)? {
+    if let Some(mut deletion) = (strategy.check_delete)(resource, old, now)? {
+        if let Deletion::Mark(namespace) = &mut deletion
+            && strategy.is_namespace
+        {
+            set_list(namespace, "finalizers", finalizers(resource, old, options));
+        }
         return Ok(deletion);
     }
     let (mut object, metadata) = (old.clone(), &old["metadata"]);
@@ -237,5 +242,19 @@ mod tests {
             deletion("Job", &plain, json!({"propagationPolicy": "Background"}), now),
             Deletion::Remove
         );
+    }
+
+    #[test]
+    fn a_namespace_takes_a_propagation_policy() {
+        let namespace = json!({"metadata": {"name": "a"}, "spec": {"finalizers": ["kubernetes"]}});
+        for (policy, finalizers) in [
+            ("Orphan", json!(["orphan"])),
+            ("Foreground", json!(["foregroundDeletion"])),
+            ("Background", Value::Null),
+        ] {
+            let options = json!({"propagationPolicy": policy});
+            let metadata = marked(deletion("Namespace", &namespace, options, "2026-01-01T00:00:00Z"));
+            assert_eq!(metadata["finalizers"], finalizers);
+        }
     }
 }
