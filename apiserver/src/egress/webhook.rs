@@ -2,13 +2,17 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Uri, header};
+use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
 use hyper::rt::{Read, Write};
+use hyper_util::client::legacy::connect::Connection;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::Mutex;
@@ -25,8 +29,12 @@ use crate::tls;
 
 /// Larger responses are rejected.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// How much of an error page is shown.
+const MAX_ERROR_BYTES: usize = 2 << 10;
+/// The interval and the timeout of pings on an HTTP/2 connection with open calls.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
-type Sender = http1::SendRequest<Full<Bytes>>;
 /// The key of the connection pool: host and port, and the CA bundle.
 type Key = (String, Vec<u8>);
 
@@ -34,6 +42,38 @@ type Key = (String, Vec<u8>);
 #[derive(Default)]
 pub(crate) struct Client {
     idle: Mutex<HashMap<Key, Vec<Sender>>>,
+}
+
+/// A connection to a webhook.
+enum Sender {
+    /// Leaves the pool for each call.
+    Http1(http1::SendRequest<Full<Bytes>>),
+    /// Stays in the pool, and is shared by all calls.
+    Http2(http2::SendRequest<Full<Bytes>>),
+}
+
+impl Sender {
+    /// Sends a request with an absolute URI.
+    async fn send_request(&mut self, mut request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
+        match self {
+            Self::Http1(sender) => {
+                *request.uri_mut() =
+                    request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+                sender.send_request(request).await
+            }
+            Self::Http2(sender) => {
+                request.headers_mut().remove(header::HOST);
+                sender.send_request(request).await
+            }
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
 }
 
 /// A webhook's address.
@@ -71,7 +111,7 @@ impl Client {
         let address = Address::of(config)?;
         let path = format!("{}?timeout={}s", address.path, timeout.as_secs());
         let authority = match (&config.service, address.host.contains(':')) {
-            (None, _) if address.port == 443 => address.host.clone(),
+            (None, false) if address.port == 443 => address.host.clone(),
             (_, true) => format!("[{}]:{}", address.host, address.port),
             _ => format!("{}:{}", address.host, address.port),
         };
@@ -79,7 +119,7 @@ impl Client {
         let span = telemetry::Span::client("HTTP POST");
         span.set("url.full", format_args!("https://{authority}{path}"));
         let request = || {
-            let mut request = Request::post(&path)
+            let mut request = Request::post(format!("https://{authority}{path}"))
                 .header(header::HOST, &authority)
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json, */*")
@@ -99,9 +139,7 @@ impl Client {
         span.set_status_code(code.as_u16());
         offload::charge(text.len()).await;
         if !code.is_success() {
-            let text = String::from_utf8_lossy(&text);
-            let why = format!("an error on the server ({text:?}) has prevented the request from succeeding");
-            return Err(format!("failed to call webhook: {why}"));
+            return Err(format!("failed to call webhook: {}", describe_failure(code.as_u16(), &text)));
         }
         serde_json::from_slice(&text).map_err(|error| format!("failed to call webhook: {error}"))
     }
@@ -125,6 +163,9 @@ impl Client {
             (Some(sender), Some(response)) => (sender, response),
             _ => {
                 let mut sender = connect(egress, config, address, &key.1).await?;
+                if let Sender::Http2(shared) = &sender {
+                    self.idle.lock().insert(key.clone(), vec![Sender::Http2(shared.clone())]);
+                }
                 let response = sender.send_request(request()?).await.map_err(CallError::other)?;
                 (sender, response)
             }
@@ -132,7 +173,9 @@ impl Client {
         let code = response.status();
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(CallError::other)?.to_bytes();
-        if sender.ready().await.is_ok() {
+        if let Sender::Http1(exclusive) = &mut sender
+            && exclusive.ready().await.is_ok()
+        {
             self.idle.lock().entry(key).or_default().push(sender);
         }
         Ok((code, body))
@@ -144,8 +187,36 @@ impl Client {
             senders.retain(|sender| !sender.is_closed());
             !senders.is_empty()
         });
-        idle.get_mut(key)?.pop()
+
+        let senders = idle.get_mut(key)?;
+        match senders.last()? {
+            Sender::Http1(_) => senders.pop(),
+            Sender::Http2(shared) => Some(Sender::Http2(shared.clone())),
+        }
     }
+}
+
+/// The message that client-go gives an error response, and that users search for.
+fn describe_failure(code: u16, body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BYTES)]);
+    let text = text.trim();
+    let message = match code {
+        400 => "the server rejected our request for an unknown reason",
+        401 => "the server has asked for the client to provide credentials",
+        403 | 406 | 415 if !text.is_empty() => text,
+        404 => "the server could not find the requested resource",
+        405 => "the server does not allow this method on the requested resource",
+        409 => "the server reported a conflict",
+        422 => "the server rejected our request due to an error in our request",
+        429 => "the server has received too many requests and has asked us to try again later",
+        503 => "the server is currently unable to handle the request",
+        504 => {
+            "the server was unable to return a response in the time allotted, but may still be processing the request"
+        }
+        500.. => &format!("an error on the server ({text:?}) has prevented the request from succeeding"),
+        _ => &format!("the server responded with the status code {code} but did not return more information"),
+    };
+    message.to_owned()
 }
 
 async fn connect(
@@ -161,13 +232,20 @@ async fn connect(
         }
         None => ((address.host.clone(), address.port), Proxy::Environment),
     };
-    let (sender, connection) = http1::handshake(dial(&host, port, &address.host, ca, proxy).await?)
-        .await
-        .map_err(CallError::other)?;
-    // Ends with the sender, which also gets its errors. It outlives the drain: a call that was cut would fail its request,
-    // or skip a webhook with `failurePolicy: Ignore`.
+    let stream = dial(&host, port, &address.host, ca, proxy).await?;
+
+    // A connection's task ends with the sender, which also gets its errors. It outlives the drain: a call that was cut
+    // would fail its request, or skip a webhook with `failurePolicy: Ignore`.
+    if stream.connected().is_negotiated_h2() {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        let (sender, connection) = builder.handshake(stream).await.map_err(CallError::other)?;
+        tokio::spawn(connection);
+        return Ok(Sender::Http2(sender));
+    }
+    let (sender, connection) = http1::handshake(stream).await.map_err(CallError::other)?;
     tokio::spawn(connection);
-    Ok(sender)
+    Ok(Sender::Http1(sender))
 }
 
 /// Opens a TLS connection. The server's certificate must be for `name`.
@@ -177,10 +255,15 @@ async fn dial(
     name: &str,
     ca: &[u8],
     proxy: Proxy,
-) -> Result<impl Read + Write + Unpin + use<>, CallError> {
+) -> Result<impl Connection + Read + Write + Unpin + use<>, CallError> {
     let server_name = Some(ServerName::try_from(name.to_owned()).map_err(CallError::other)?);
     let tls = tls::client(ca, None).map_err(CallError::other)?;
-    let connector = https::connector(tls, https::Options { server_name, proxy, ..Default::default() });
+    // Elsewhere, concurrent calls need connections of their own to spread over a webhook's replicas.
+    let is_local =
+        name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let http2_keep_alive = is_local.then_some((PING_INTERVAL, PING_TIMEOUT));
+    let connector =
+        https::connector(tls, https::Options { server_name, proxy, http2_keep_alive, ..Default::default() });
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let uri = format!("https://{address}").parse().map_err(CallError::other)?;
     connector.oneshot(uri).await.map_err(|error| dial_error(host, address, error))
@@ -260,5 +343,16 @@ mod tests {
         let serve = async { drop(acceptor.accept(listener.accept().await.unwrap().0).await) };
         let (message, ()) = tokio::join!(error("127.0.0.1", port), serve);
         assert!(message.starts_with("tls: failed to verify certificate: "), "{message}");
+    }
+
+    #[test]
+    fn error_responses_read_as_in_client_go() {
+        for (code, expected) in [
+            (403, "no"),
+            (422, "the server rejected our request due to an error in our request"),
+            (500, r#"an error on the server ("no") has prevented the request from succeeding"#),
+        ] {
+            assert_eq!(describe_failure(code, b"no\n"), expected);
+        }
     }
 }
