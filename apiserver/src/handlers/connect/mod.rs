@@ -1,6 +1,7 @@
 //! Subresources that open a stream: logs, exec, attach and port-forward of pods, and proxies.
 
 mod links;
+mod options;
 mod proxy;
 
 use std::fmt::Write;
@@ -13,7 +14,7 @@ use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
 use process::features::Feature;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Handlers;
 use crate::admission::{Attributes, Chain, Operation};
@@ -55,7 +56,8 @@ pub(crate) async fn connect(
         let create = Access { verb: "create".into(), ..access.clone() };
         handlers.authorizer.require(&user, &create).await?;
     }
-    admit(&handlers.admission, resource, access, &user, query, warnings).await?;
+    let options = options::parse(access, request.uri(), query)?;
+    admit(&handlers.admission, resource, access, &user, options, warnings).await?;
     let target = match access.subresource.as_str() {
         "proxy" => return proxy::connect(&handlers.egress, request, access).await,
         "log" => match log_target(&handlers.egress, access, query).await? {
@@ -108,26 +110,15 @@ async fn admit(
     resource: &Arc<Resource>,
     access: &Access,
     user: &User,
-    query: &Query,
+    mut options: Value,
     warnings: &Warnings,
 ) -> Result<(), Error> {
     let Some(part) = resource.subresource(&access.subresource).filter(|_| access.subresource != "log") else {
         return Ok(());
     };
-    let mut options = json!({"apiVersion": "v1", "kind": part.takes.2});
-    for flag in ["stdin", "stdout", "stderr", "tty"] {
-        if query.boolean(flag) == Some(true) {
-            options[flag] = true.into();
-        }
-    }
-    for (field, list) in [("command", query.all("command")), ("ports", query.all("ports"))] {
-        if !list.is_empty() {
-            options[field] = list.into();
-        }
-    }
-    if !query.text("container").is_empty() {
-        options["container"] = query.text("container").into();
-    }
+    options["apiVersion"] = "v1".into();
+    options["kind"] = part.takes.2.as_str().into();
+
     let none = Options::default();
     let attributes = Attributes {
         resource,

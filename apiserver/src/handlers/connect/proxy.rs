@@ -69,7 +69,7 @@ fn redirect(to: &str) -> Result<Response, Error> {
 }
 
 /// The URL's path up to and with `proxy`, and what follows after a slash, both as the client encoded them.
-fn split<'a>(access: &Access, uri: &'a Uri) -> (&'a str, Option<&'a str>) {
+pub(super) fn split<'a>(access: &Access, uri: &'a Uri) -> (&'a str, Option<&'a str>) {
     let path = uri.path();
     // `/api/v1/nodes/NAME/proxy`, or with `namespaces/NAMESPACE` in it.
     let parts = if access.namespace.is_empty() { 6 } else { 8 };
