@@ -108,13 +108,17 @@ impl Rule {
             "Cluster" => is_cluster_wide,
             _ => true,
         };
+        // A deletecollection has no name, and must not evade a rule for one of its objects.
+        let name = match (attributes.name, attributes.old) {
+            ("", Some(old)) => old["metadata"]["name"].str(),
+            (name, _) => name,
+        };
         in_scope
             && has(&self.operations, operation)
             && has(&self.api_groups, &resource.group)
             && has(&self.api_versions, &resource.version)
             && self.resources.iter().any(is_resource)
-            && (self.resource_names.is_empty()
-                || self.resource_names.iter().any(|name| name == attributes.name))
+            && (self.resource_names.is_empty() || self.resource_names.iter().any(|listed| listed == name))
     }
 }
 

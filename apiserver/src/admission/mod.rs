@@ -102,7 +102,7 @@ pub(crate) struct Attributes<'a> {
     pub(crate) old: Option<&'a Value>,
     pub(crate) user: &'a User,
     pub(crate) dry_run: bool,
-    /// The options of the request: CreateOptions, UpdateOptions, PatchOptions or DeleteOptions.
+    /// The options of the request: CreateOptions, UpdateOptions or DeleteOptions.
     pub(crate) options: &'a Options,
     /// Collects texts for the `Warning` header.
     pub(crate) warnings: &'a Warnings,

@@ -23,6 +23,11 @@ impl Reinvocation {
         self.only.as_ref().is_none_or(|only| only.contains(id))
     }
 
+    /// 0 in the first round, 1 in the second.
+    pub(super) fn number(&self) -> u8 {
+        self.only.is_some().into()
+    }
+
     /// Records a call, and whether it changed the object.
     pub(super) fn record(&mut self, id: String, has_changed: bool, is_reinvocable: bool) {
         if has_changed {

@@ -15,9 +15,15 @@ use serde_json::{Value, json};
 
 use super::Audit;
 use super::policy::{AuditConfig, Level, Stage};
+use crate::egress::tunnel::Proxied;
 use crate::error::Error;
+use crate::offload;
 use crate::request::{Access, User};
 use crate::scheme::protobuf_schema;
+use crate::storage::{Object, total_size};
+
+/// Annotations with a webhook's patch. They hold parts of the object, so the level `Metadata` omits them.
+pub(crate) const PATCH_ANNOTATION_PREFIX: &str = "patch.webhook.admission.k8s.io/";
 
 /// Larger responses are not recorded; any one object is smaller.
 const MAX_OBJECT_BYTES: u64 = 4 << 20;
@@ -66,14 +72,34 @@ impl AuditContext {
         }
     }
 
-    /// Records the impersonated user.
-    pub(crate) fn impersonate(&self, user: &User) {
-        self.with(|record| record.event["impersonatedUser"] = user.info_with_username());
+    /// Records the impersonated user, and the verb of the constrained mode that allowed it.
+    pub(crate) fn impersonate(&self, user: &User, constraint: Option<String>) {
+        self.with(|record| {
+            record.event["impersonatedUser"] = user.info_with_username();
+            if let Some(constraint) = constraint {
+                record.event["authenticationMetadata"] = json!({"impersonationConstraint": constraint});
+            }
+        });
     }
 
-    /// Adds an audit annotation.
+    /// Adds an audit annotation. The first value of a key stays, so that no webhook overwrites the authorizer's.
     pub(crate) fn annotate(&self, key: &str, value: impl Into<String>) {
-        self.with(|record| record.event["annotations"][key] = Value::String(value.into()));
+        self.with(|record| {
+            let is_wanted =
+                record.config.level >= Level::Request || !key.starts_with(PATCH_ANNOTATION_PREFIX);
+            if is_wanted && record.event["annotations"].get(key).is_none() {
+                record.event["annotations"][key] = Value::String(value.into());
+            }
+        });
+    }
+
+    /// Records a list, if the level asks for it. Its response is streamed, so `build` makes it from the `objects`.
+    pub(crate) async fn record_list(&self, objects: &[Arc<Object>], build: impl FnOnce() -> Value) {
+        let level = self.0.lock().as_ref().map(|record| record.config.level);
+        if level == Some(Level::RequestResponse) && total_size(objects) as u64 <= MAX_OBJECT_BYTES {
+            offload::charge(total_size(objects)).await;
+            self.with(|record| record.put("responseObject", build()));
+        }
     }
 
     /// Records the request body, as far as the level asks for it.
@@ -101,7 +127,10 @@ impl AuditContext {
         let Some(mut record) = self.0.lock().take() else { return response };
         let code = response.status();
         record.event["responseStatus"] = json!({"metadata": {}, "code": code.as_u16()});
-        if is_stream || code == StatusCode::SWITCHING_PROTOCOLS {
+        let is_failure = code.as_u16() >= 400;
+        // A backend decides how long its error page takes, and what it claims.
+        let is_rejection = is_failure && response.extensions().get::<Proxied>().is_none();
+        if is_stream && !is_rejection || code == StatusCode::SWITCHING_PROTOCOLS {
             record.emit(Stage::ResponseStarted).await;
             let end = CompleteOnDrop(record);
             return response.map(|body| {
@@ -113,11 +142,16 @@ impl AuditContext {
         }
         let (parts, mut body) = response.into_parts();
         let is_small = body.size_hint().exact().is_some_and(|size| size <= MAX_OBJECT_BYTES);
-        if is_small && (code.as_u16() >= 400 || record.config.level == Level::RequestResponse) {
+        let lacks_object =
+            record.config.level == Level::RequestResponse && record.event.get("responseObject").is_none();
+        if is_small && (is_failure || lacks_object) {
             let text = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let media = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
             record.record_response(&parse(&text, media.unwrap_or_default()));
             body = Body::from(text);
+        }
+        if is_stream {
+            record.emit(Stage::ResponseStarted).await;
         }
         record.emit(Stage::ResponseComplete).await;
         Response::from_parts(parts, body)
@@ -155,9 +189,11 @@ impl Record {
 
     fn record_response(&mut self, object: &Value) {
         if object["kind"] == "Status" {
-            let fields = ["metadata", "status", "message", "reason", "details", "code"];
-            let shown = fields.into_iter().filter_map(|field| Some((field, object.get(field)?.clone())));
-            self.event["responseStatus"] = shown.collect();
+            for field in ["status", "message", "reason", "details", "code"] {
+                if let Some(value) = object.get(field) {
+                    self.event["responseStatus"][field] = value.clone();
+                }
+            }
         }
         if self.config.level == Level::RequestResponse {
             self.put("responseObject", object.clone());
@@ -186,12 +222,14 @@ impl Drop for CompleteOnDrop {
     }
 }
 
-/// Removes managedFields from an object or a list's items. Patches are left as they are.
+/// Removes managedFields from an object, a list's items or a table's rows. Patches are left as they are.
 fn drop_managed_fields(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
     object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(drop_managed_fields);
+    let rows = object.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
+    rows.filter_map(|row| row.get_mut("object")).for_each(drop_managed_fields);
 }
 
 fn base_event(config: &AuditConfig, user: &User, request: &RequestAttributes<'_>) -> Value {
@@ -293,6 +331,10 @@ mod tests {
         for (mut given, expected) in [
             (object(), json!({"metadata": {"name": "a"}})),
             (json!({"items": [object()]}), json!({"items": [{"metadata": {"name": "a"}}]})),
+            (
+                json!({"rows": [{"object": object()}]}),
+                json!({"rows": [{"object": {"metadata": {"name": "a"}}}]}),
+            ),
             (json!([{"op": "remove", "path": "/a"}]), json!([{"op": "remove", "path": "/a"}])),
         ] {
             drop_managed_fields(&mut given);

@@ -9,7 +9,7 @@ mod policy;
 mod queue;
 mod webhook;
 
-pub(crate) use context::{AuditContext, RequestAttributes};
+pub(crate) use context::{AuditContext, PATCH_ANNOTATION_PREFIX, RequestAttributes};
 
 use std::sync::{Arc, LazyLock};
 

@@ -54,7 +54,12 @@ pub(crate) async fn pick(
     let slices = slices.iter().filter_map(|object| object.typed::<EndpointSlice>());
     let slices: Vec<_> = slices.filter(|slice| belongs_to(slice, name)).collect();
     if slices.is_empty() && who == Eligible::Pods {
-        return Err(absent());
+        // Upstream proxies by the Endpoints object: without one it gives 404, and with an empty one 503.
+        match caches.live("", "endpoints", namespace, name).await {
+            Ok(_) => {}
+            Err(Error::NotFound { .. }) => return Err(absent()),
+            Err(error) => return Err(error),
+        }
     }
     let is_pod = |endpoint: &Endpoint| {
         let reference = endpoint.target_ref.as_ref().filter(|one| one.kind.as_deref() == Some("Pod"));

@@ -65,11 +65,13 @@ pub(super) async fn impersonate(
 ) -> Result<User, Error> {
     let Some(mut target) = impersonated_user(headers)? else { return Ok(requester) };
     let mut first = None;
+    let mut constraint = None;
     let modes: Vec<_> = cache.modes(&requester).filter(|mode| mode.applies(&target, &requester)).collect();
     for mode in modes {
         match require_all(authorizer, &requester, mode.permissions(&target, request)).await {
             Ok(()) => {
                 cache.remember(&requester, mode);
+                constraint = mode.constraint();
                 if matches!(mode, Mode::AssociatedNode | Mode::ArbitraryNode) {
                     target.groups = vec!["system:nodes".to_owned()];
                 }
@@ -91,7 +93,7 @@ pub(super) async fn impersonate(
     if !target.is_in(own) && !target.is_in("system:unauthenticated") {
         target.groups.push(own.to_owned());
     }
-    audit.impersonate(&target);
+    audit.impersonate(&target, constraint);
     Ok(target)
 }
 
@@ -187,6 +189,11 @@ impl Mode {
         }
     }
 
+    /// The verb that allows impersonating a user in this mode; `None` if it is unconstrained.
+    fn constraint(self) -> Option<String> {
+        (self != Self::Legacy).then(|| format!("impersonate:{}", self.name()))
+    }
+
     fn applies(self, target: &User, requester: &User) -> bool {
         let has_only_name = target.uid.is_empty() && target.groups.is_empty() && target.extra.is_empty();
         let node = node(&target.name);
@@ -208,9 +215,9 @@ impl Mode {
 
     /// Everything the client must be allowed, in the order of the checks.
     fn permissions(self, target: &User, request: &Access) -> Vec<Access> {
-        let (verb, group) = match self {
-            Self::Legacy => ("impersonate".to_owned(), ""),
-            _ => (format!("impersonate:{}", self.name()), AUTHENTICATION),
+        let (verb, group) = match self.constraint() {
+            Some(verb) => (verb, AUTHENTICATION),
+            None => ("impersonate".to_owned(), ""),
         };
         let permission = |group: &str, resource: &str, name: &str| Access {
             name: name.to_owned(),

@@ -25,10 +25,13 @@ const MAX_ATTEMPTS: usize = 100;
 pub(super) async fn delete(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     check_options(&request.options.delete)?;
     warn_of_orphans(request);
-    let (last, removed) = remove(handlers, request, &request.name).await?;
+    let (last, removed) = remove(handlers, request, &request.namespace, &request.name).await?;
     let resource = &request.resource;
     if !removed || resource.returns_deleted() {
-        return Ok(Reply::object(versions::serve(&handlers.scheme, resource, last).await?.json()));
+        let json = versions::serve(&handlers.scheme, resource, last).await?.json();
+        // Upstream gives 202 for this deprecated option alone.
+        let is_accepted = !removed && request.options.delete.orphan_dependents == Some(false);
+        return Ok(if is_accepted { Reply::Accepted(json) } else { Reply::object(json) });
     }
     let mut details =
         json!({"name": request.name, "kind": resource.plural, "uid": last.value()["metadata"]["uid"]});
@@ -47,8 +50,7 @@ pub(super) async fn delete_collection(handlers: &Handlers, request: &Request) ->
     let largest = list.objects.iter().map(|object| object.size()).max();
     offload::reserve(largest.unwrap_or_default(), handlers.request_timeout).await?;
     for object in &list.objects {
-        let one = Request { namespace: object.namespace.to_string(), ..request.for_object(&object.name) };
-        match remove(handlers, &one, &object.name).await {
+        match remove(handlers, request, &object.namespace, &object.name).await {
             Ok(_) | Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -68,13 +70,14 @@ fn warn_of_orphans(request: &Request) {
 pub(super) async fn remove(
     handlers: &Handlers,
     request: &Request,
+    namespace: &str,
     name: &str,
 ) -> Result<(Arc<Object>, bool), Error> {
     let resource = &request.resource;
     let stored = handlers.scheme.stored(resource);
     let absent = || Error::not_found(&**resource, name);
-    let read_live = || handlers.store.get(&stored, &request.namespace, name);
-    let (mut current, mut is_cached) = match handlers.caches.peek(&stored, &request.namespace, name) {
+    let read_live = || handlers.store.get(&stored, namespace, name);
+    let (mut current, mut is_cached) = match handlers.caches.peek(&stored, namespace, name) {
         Some(cached) => {
             offload::charge(cached.size()).await;
             (cached, true)
@@ -116,7 +119,7 @@ pub(super) async fn remove(
             }
         };
         if dry_run {
-            return Ok((Object::from_value(&marked, current.revision).map(Arc::new)?, false));
+            return Ok((Object::from_value(&marked, current.revision).map(Arc::new)?, removes_next));
         }
         match handlers.store.write(&stored, marked, current.revision).await? {
             // The next iteration finds its grace period over, and removes it.
@@ -146,9 +149,10 @@ async fn plan_and_admit(
 ) -> Result<(Value, Deletion), Error> {
     let old = versions::read(&handlers.scheme, &request.resource, object.value()).await?;
     let deletion = plan_deletion(&request.resource, &old, options, Timestamp::now())?;
-    if !request.options.is_crd_cleanup {
+    // An eviction was admitted as the create of an `Eviction`.
+    if !request.options.is_crd_cleanup && request.subresource != "eviction" {
         let attributes =
-            Attributes { old: Some(&old), ..attributes(request, Operation::Delete, &object.name) };
+            Attributes { old: Some(&old), ..attributes(request, Operation::Delete, &request.name) };
         handlers.admission.mutate(&attributes, &mut Value::Null).await?;
         handlers.admission.validate(&attributes, &Value::Null).await?;
     }

@@ -25,8 +25,11 @@ const MAX_DISRUPTED_PODS: usize = 2_000;
 
 /// POST of an `Eviction`.
 pub(super) async fn evict(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
-    let eviction = read_as(request, "policy", "v1", "Eviction")?;
+    let mut eviction = read_as(request, "policy", "v1", "Eviction")?;
     let name = request.name.as_str();
+    let attributes = attributes(request, Operation::Create, name);
+    handlers.admission.mutate(&attributes, &mut eviction).await?;
+
     if meta::text(&eviction, "name") != name {
         return Err(Error::BadRequest("name in URL does not match name in Eviction object".to_owned()));
     }
@@ -44,10 +47,7 @@ pub(super) async fn evict(handlers: &Handlers, request: &Request) -> Result<Repl
         return Err(Error::Opaque(format!("{why}: [All] and [{}]", own_dry_run.join(" "))));
     }
     let dry_run = request.options.dry_run || !own_dry_run.is_empty();
-    let mut object = eviction;
-    let attributes = attributes(request, Operation::Create, name);
-    handlers.admission.mutate(&attributes, &mut object).await?;
-    handlers.admission.validate(&attributes, &object).await?;
+    handlers.admission.validate(&attributes, &eviction).await?;
 
     let current = handlers.store.get(&request.resource, &request.namespace, name).await?;
     let pod = current.ok_or_else(|| Error::not_found(&*request.resource, name))?.value();
@@ -80,7 +80,7 @@ pub(super) async fn evict(handlers: &Handlers, request: &Request) -> Result<Repl
     let mut removal = request.for_object(name);
     removal.options.delete = options;
     removal.options.dry_run = dry_run;
-    delete::remove(handlers, &removal, name).await?;
+    delete::remove(handlers, &removal, &request.namespace, name).await?;
     Ok(success())
 }
 

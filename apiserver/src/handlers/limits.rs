@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::Resource;
 use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Handlers, Reply, run};
 use crate::error::Error;
@@ -28,9 +29,10 @@ pub(crate) async fn run_limited(
     request: &Request,
     warnings: &Warnings,
 ) -> Result<Reply, Error> {
-    let result =
-        tokio::time::timeout(effective_timeout(handlers.request_timeout, request)?, run(handlers, request))
-            .await;
+    let deadline = Instant::now() + effective_timeout(handlers.request_timeout, request)?;
+    request.warnings.set_deadline(deadline);
+
+    let result = timeout_at(deadline, run(handlers, request)).await;
     request.warnings.move_into(warnings);
     result.map_err(|_| {
         warnings.terminate();

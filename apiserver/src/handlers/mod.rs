@@ -100,6 +100,8 @@ pub(crate) enum Reply {
         /// The cached object that `json` belongs to, whose other encodings can be reused.
         source: Option<Arc<Object>>,
     },
+    /// 202, with the JSON of an object whose deletion has begun.
+    Accepted(Bytes),
     List(List),
     Watch(Box<Stream>),
 }
@@ -130,6 +132,11 @@ async fn dispatch(handlers: &Handlers, request: &Request) -> Result<Reply, Error
     }
     if let Some(why) = handlers.scheme.deprecation(&request.resource) {
         request.warnings.add(why);
+        request.warnings.annotate("k8s.io/deprecated", "true");
+    }
+    if request.verb == Verb::Get && request.query.boolean("export") == Some(true) {
+        let why = "the export parameter, deprecated since v1.14, is no longer supported";
+        return Err(Error::BadRequest(why.to_owned()));
     }
     if !request.subresource.is_empty() {
         return subresource::run(handlers, request).boxed().await;

@@ -132,9 +132,10 @@ impl Request {
         self.blanks.lock().within(object, check)
     }
 
-    /// A delete of one object, with this request's user and options.
+    /// A delete of one object, with this request's subresource, user and options.
     pub(crate) fn for_object(&self, name: &str) -> Self {
         Self {
+            subresource: self.subresource.clone(),
             user: self.user.clone(),
             as_stored: self.as_stored,
             options: self.options.clone(),

@@ -1,11 +1,13 @@
 //! The warnings, audit annotations and wait time that a request collects.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The limit on warnings per request.
 const MAX_WARNINGS: usize = 256;
@@ -16,12 +18,13 @@ const MAX_TRUNCATED_CHARACTERS: usize = 256;
 const MAX_HEADER_BYTES: usize = 14 << 10;
 const HEADER_OVERHEAD: usize = 32 + "warning".len();
 
-/// Collects a request's warnings, audit annotations, wait time and termination.
+/// Collects a request's warnings, audit annotations, wait time, deadline and termination.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     texts: Mutex<Vec<String>>,
     annotations: Mutex<BTreeMap<String, String>>,
     waited: Mutex<Duration>,
+    deadline: OnceLock<Instant>,
     is_terminated: AtomicBool,
 }
 
@@ -74,6 +77,16 @@ impl Warnings {
     /// Adds time spent waiting for webhooks or in a queue, which the SLI latency excludes.
     pub(crate) fn add_wait_time(&self, time: Duration) {
         *self.waited.lock() += time;
+    }
+
+    /// Sets when the request times out.
+    pub(crate) fn set_deadline(&self, deadline: Instant) {
+        self.deadline.get_or_init(|| deadline);
+    }
+
+    /// The time until the request's deadline, if it has one.
+    pub(crate) fn time_left(&self) -> Option<Duration> {
+        self.deadline.get().map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
     /// Marks the request as terminated by overload or timeout.

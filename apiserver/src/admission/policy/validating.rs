@@ -1,5 +1,7 @@
 //! `ValidatingAdmissionPolicy`.
 
+use std::collections::BTreeMap;
+
 use api::cel;
 use api::cel::policy::{OutOfBudget, Scope};
 use api::cel::{BUDGET, Decision};
@@ -72,6 +74,7 @@ impl Plugin for Validating {
                 format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {}", denial.message);
             first.get_or_insert((message, denial.reason));
         };
+        let mut audit_values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for invocation in find_matching(context, attributes, object, "validating").await? {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
@@ -90,12 +93,15 @@ impl Plugin for Validating {
                 evaluation.annotations.clear();
             }
             for (key, value) in evaluation.audit_values {
-                attributes.warnings.annotate(format!("{}/{key}", policy.name), value);
+                let values = audit_values.entry(format!("{}/{key}", policy.name)).or_default();
+                if !values.contains(&value) {
+                    values.push(value);
+                }
             }
             for denial in evaluation.denials {
                 let has_action =
                     |action: &str| binding.spec.validation_actions.iter().any(|own| own == action);
-                if has_action("Audit") {
+                if has_action("Audit") && !attributes.warnings.has_annotation(FAILURE_ANNOTATION) {
                     let record = serde_json::to_string(&[Record {
                         message: &denial.message,
                         policy: &policy.name,
@@ -120,6 +126,11 @@ impl Plugin for Validating {
             for denial in evaluation.annotations {
                 deny(&policy.name, Some(binding.name()), denial);
             }
+        }
+
+        // A policy yields a value for each of its bindings and parameters.
+        for (key, values) in audit_values {
+            attributes.warnings.annotate(key, values.join(", "));
         }
         match first {
             Some((message, reason)) => Err(rejection(attributes, object, &message, &reason)),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use api::Resource;
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -19,7 +18,6 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// A `MutatingWebhookConfiguration` or a `ValidatingWebhookConfiguration`.
 #[derive(Debug, Deserialize)]
 struct Configuration {
-    metadata: ObjectMeta,
     #[serde(default)]
     webhooks: Vec<Arc<Webhook>>,
 }
@@ -40,16 +38,14 @@ pub(super) struct Webhook {
     pub(super) reinvocation_policy: String,
 }
 
-/// The mutating or validating webhooks in call order, each with a unique ID.
-pub(super) async fn all(context: &Context, plural: &str) -> Result<Vec<(String, Arc<Webhook>)>, Error> {
+/// The mutating or validating webhooks in call order, each with its configuration.
+pub(super) async fn all(context: &Context, plural: &str) -> Result<Vec<(Arc<Object>, Arc<Webhook>)>, Error> {
     let mut configurations = context.caches.of_readable(GROUP, plural).await?.list("");
     configurations.sort_by(|one, other| one.name.cmp(&other.name));
-    let parse = |object: &Arc<Object>| object.typed::<Configuration>();
     let mut hooks = Vec::new();
-    for configuration in configurations.iter().filter_map(parse) {
-        let uid = configuration.metadata.uid.as_deref().unwrap_or_default();
-        let numbered = configuration.webhooks.iter().enumerate();
-        hooks.extend(numbered.map(|(at, hook)| (format!("{uid}/{at}"), hook.clone())));
+    for object in configurations {
+        let Some(configuration) = object.typed::<Configuration>() else { continue };
+        hooks.extend(configuration.webhooks.iter().map(|hook| (object.clone(), hook.clone())));
     }
     Ok(hooks)
 }

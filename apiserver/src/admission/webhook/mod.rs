@@ -1,5 +1,6 @@
 //! `MutatingAdmissionWebhook` and `ValidatingAdmissionWebhook`.
 
+mod annotations;
 mod configuration;
 mod review;
 
@@ -8,9 +9,10 @@ pub(super) use review::request;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::json::JsonExt;
 use api::{Resource, decode, defaults, patch};
 use futures_util::future::join_all;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tracing::warn;
 
 use super::matching::convert;
@@ -20,6 +22,8 @@ use crate::egress::webhook::Client;
 use crate::error::Error;
 use crate::metrics::{WEBHOOK_FAIL_OPEN, WEBHOOK_REJECTIONS, WEBHOOK_SECONDS};
 use crate::registry::bounds;
+use crate::scheme::protobuf_schema;
+use annotations::Annotator;
 use configuration::Webhook;
 use review::AdmissionResponse;
 
@@ -31,7 +35,8 @@ enum WebhookError {
 }
 
 impl WebhookError {
-    fn apply_failure_policy(self, hook: &Webhook) -> Result<(), Error> {
+    fn apply_failure_policy(self, annotator: &Annotator<'_>, phase: &str) -> Result<(), Error> {
+        let hook = annotator.hook;
         match self {
             Self::Call(why) if hook.failure_policy == "Ignore" => {
                 warn!(
@@ -39,6 +44,7 @@ impl WebhookError {
                     error = why,
                     "admission webhook call failed; ignored by failurePolicy"
                 );
+                annotator.failed_open(phase);
                 Ok(())
             }
             Self::Call(why) => Err(Error::internal(format!("failed calling webhook {:?}: {why}", hook.name))),
@@ -96,11 +102,14 @@ async fn call(
     let uid = uuid::Uuid::new_v4().to_string();
     let build_review =
         review::build_review(hook, &uid, attributes, resource, objects).map_err(WebhookError::Call)?;
-    let limit = Duration::from_secs(hook.timeout_seconds.unwrap_or(10));
-    let response = client
-        .post(&context.egress, &hook.client_config, limit, &build_review)
-        .await
-        .map_err(WebhookError::Call)?;
+    let limit = timeout(hook.timeout_seconds, attributes.warnings.time_left());
+    let response = client.post(&context.egress, &hook.client_config, limit, &build_review).await;
+    // Or a client could skip a webhook with `failurePolicy: Ignore` by asking for a short timeout.
+    if attributes.warnings.time_left() == Some(Duration::ZERO) {
+        return Err(WebhookError::Rejection(Error::timed_out()));
+    }
+
+    let response = response.map_err(WebhookError::Call)?;
     let result = review::parse_response(&response, &build_review, mutates)
         .map_err(|why| WebhookError::Call(format!("received invalid webhook response: {why}")))?;
     result.warnings.iter().for_each(|warning| attributes.warnings.add(warning));
@@ -111,6 +120,12 @@ async fn call(
         return Ok(result);
     }
     Err(WebhookError::Rejection(Error::Status(Box::new(review::rejection(&hook.name, result.status)))))
+}
+
+/// A webhook's `timeoutSeconds`, or the time that the request has left if that is less, rounded up to seconds.
+fn timeout(seconds: Option<u64>, time_left: Option<Duration>) -> Duration {
+    let left = time_left.map_or(u64::MAX, |left| left.as_secs() + u64::from(left.subsec_nanos() > 0));
+    Duration::from_secs(seconds.unwrap_or(10).min(left))
 }
 
 /// `ValidatingAdmissionWebhook`.
@@ -124,14 +139,22 @@ impl Plugin for Validating {
 
     async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
         let mut calls = Vec::new();
-        for (_, hook) in configuration::all(context, "validatingwebhookconfigurations").await? {
+        for (owner, hook) in configuration::all(context, "validatingwebhookconfigurations").await? {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
             let convert = |object| convert(context, attributes.resource, &matched, object);
             let objects = [convert(object).await?, convert(attributes.old.unwrap_or(&Value::Null)).await?];
+            let index = calls.len();
             calls.push(async move {
+                let annotator = Annotator {
+                    warnings: attributes.warnings,
+                    configuration: &owner.name,
+                    hook: &hook,
+                    round: 0,
+                    index,
+                };
                 let result =
                     call_with_metrics(&self.0, context, &hook, attributes, &matched, objects, false).await;
-                result.map(drop).or_else(|error| error.apply_failure_policy(&hook))
+                result.map(drop).or_else(|error| error.apply_failure_policy(&annotator, "validating"))
             });
         }
         let began = Instant::now();
@@ -160,8 +183,10 @@ impl Mutating {
         if configuration::is_exempt(attributes) {
             return Ok(());
         }
-        for (id, hook) in configuration::all(context, "mutatingwebhookconfigurations").await? {
+        let hooks = configuration::all(context, "mutatingwebhookconfigurations").await?;
+        for (index, (owner, hook)) in hooks.into_iter().enumerate() {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
+            let id = format!("{}/{}", owner.name, hook.name);
             if !round.includes(&id) {
                 continue;
             }
@@ -173,8 +198,18 @@ impl Mutating {
             let result =
                 call_with_metrics(&self.0, context, &hook, attributes, &matched, objects, true).await;
             attributes.warnings.add_wait_time(began.elapsed());
-            let changed = result.and_then(|result| apply_patch(&hook, &matched, before, &result.patch));
-            let changed = changed.or_else(|error| error.apply_failure_policy(&hook).map(|()| None))?;
+
+            let annotator = Annotator {
+                warnings: attributes.warnings,
+                configuration: &owner.name,
+                hook: &hook,
+                round: round.number(),
+                index,
+            };
+            let changed = result.and_then(|result| apply_patch(&annotator, &matched, before, &result.patch));
+            annotator.mutation(matches!(changed, Ok(Some(_))));
+            let changed =
+                changed.or_else(|error| error.apply_failure_policy(&annotator, "mutation").map(|()| None))?;
             round.record(id, changed.is_some(), hook.reinvocation_policy == "IfNeeded");
             if let Some(new) = changed {
                 *object = convert(context, &matched, attributes.resource, &new).await?;
@@ -187,24 +222,48 @@ impl Mutating {
 
 /// The object with the webhook's patch; `None` if that changes nothing.
 fn apply_patch(
-    hook: &Webhook,
+    annotator: &Annotator<'_>,
     resource: &Resource,
     object: Value,
     patch: &[u8],
 ) -> Result<Option<Value>, WebhookError> {
     let problem = |why: String| WebhookError::Rejection(Error::internal(why));
-    if patch.is_empty() || serde_json::from_slice::<Vec<Value>>(patch).is_ok_and(|patch| patch.is_empty()) {
+    if patch.is_empty() {
         return Ok(None);
     }
+    let operations: Option<Vec<Map<String, Value>>> = serde_json::from_slice(patch).map_err(|error| {
+        WebhookError::Call(format!("received undecodable patch in webhook response: {error}"))
+    })?;
+    let Some(operations) = operations.filter(|operations| !operations.is_empty()) else { return Ok(None) };
     if object.is_null() {
         let why = "attempted to modify the object, which is not supported for this operation";
-        return Err(problem(format!("admission webhook {:?} {why}", hook.name)));
+        return Err(problem(format!("admission webhook {:?} {why}", annotator.hook.name)));
     }
+
     let mut changed = patch::json(&object, patch).map_err(|error| problem(error.to_string()))?;
     if object["kind"] == resource.kind {
         decode::prune(&mut changed, &resource.schema).map_err(|error| problem(error.to_string()))?;
         defaults::apply(resource, &mut changed);
+    } else if let Some(schema) = protobuf_schema(object["apiVersion"].str(), object["kind"].str()) {
+        // The body of a subresource, such as an `Eviction`.
+        decode::prune(&mut changed, &schema).map_err(|error| problem(error.to_string()))?;
     }
     bounds::check(&changed, Some(&object)).map_err(WebhookError::Rejection)?;
+
+    annotator.patch(operations);
     Ok((changed != object).then_some(changed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_webhook_gets_no_more_time_than_its_request() {
+        for (own, left, expected) in
+            [(20, Some(7_001), 8), (20, Some(7_000), 7), (5, Some(9_000), 5), (20, None, 20)]
+        {
+            assert_eq!(timeout(Some(own), left.map(Duration::from_millis)).as_secs(), expected);
+        }
+    }
 }

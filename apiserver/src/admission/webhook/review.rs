@@ -84,7 +84,6 @@ fn options(attributes: &Attributes<'_>) -> Value {
         Operation::Connect => return Value::Null,
         Operation::Delete => "DeleteOptions",
         Operation::Create => "CreateOptions",
-        Operation::Update if options.force.is_some() => "PatchOptions",
         Operation::Update => "UpdateOptions",
     };
     let mut object = match attributes.operation {
@@ -96,16 +95,13 @@ fn options(attributes: &Attributes<'_>) -> Value {
     if options.dry_run {
         object["dryRun"] = json!(["All"]);
     }
-    if !options.field_manager.is_empty() {
+    if attributes.writes() && !options.field_manager.is_empty() {
         object["fieldManager"] = options.field_manager.clone().into();
     }
     match options.field_validation {
         FieldValidation::Strict => object["fieldValidation"] = "Strict".into(),
         FieldValidation::Ignore => object["fieldValidation"] = "Ignore".into(),
         FieldValidation::Warn => {}
-    }
-    if let Some(force) = options.force {
-        object["force"] = force.into();
     }
     object
 }

@@ -16,6 +16,7 @@ use futures_util::{FutureExt, Stream, stream};
 use pb::api_server::{Api, ApiServer};
 use pb::watch_event::Type;
 use proto::windlass as pb;
+use serde_json::{Value, json};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
@@ -124,7 +125,12 @@ impl Layers {
                 resource,
             };
             context.audit.record_body(&work.body, &work.content_type);
-            handlers::run_limited(&self.handlers, &work, &context.warnings).await
+            let reply = handlers::run_limited(&self.handlers, &work, &context.warnings).await?;
+            if let Reply::List(list) = &reply {
+                let whole = || audited_list(&self.scheme, &work.resource, list, View::of(headers, &access));
+                context.audit.record_list(&list.objects, whole).await;
+            }
+            Ok(reply)
         };
         let result: Result<Reply, Error> = context.trace.scope(work).instrument(context.span.clone()).await;
         context.finish(result.as_ref().err());
@@ -159,10 +165,21 @@ fn locate(scheme: &Scheme, access: &Access) -> Result<Arc<Resource>, Error> {
     found.filter(|resource| !has_wrong_scope(resource, access)).ok_or(Error::NoSuchPath)
 }
 
+fn audited_list(scheme: &Scheme, resource: &Resource, list: &List, view: View) -> Value {
+    let mut whole = json!({"kind": scheme.list_kind(resource), "apiVersion": resource.api_version(),
+        "metadata": {"resourceVersion": list.revision.to_string()}});
+    whole["items"] = list
+        .objects
+        .iter()
+        .filter_map(|object| serde_json::from_slice::<Value>(&view.json(object)).ok())
+        .collect();
+    whole
+}
+
 /// The response body for the audit log; empty for lists and watches.
 fn audited_body(result: &Result<Reply, Error>) -> Result<&[u8], &Error> {
     match result {
-        Ok(Reply::Object { json, .. }) => Ok(json),
+        Ok(Reply::Object { json, .. } | Reply::Accepted(json)) => Ok(json),
         Ok(_) => Ok(b""),
         Err(error) => Err(error),
     }
@@ -170,7 +187,7 @@ fn audited_body(result: &Result<Reply, Error>) -> Result<&[u8], &Error> {
 
 fn object(response: Response<Reply>) -> Result<Response<pb::Object>, Status> {
     match response.into_parts() {
-        (metadata, Reply::Object { json, .. }, rest) => {
+        (metadata, Reply::Object { json, .. } | Reply::Accepted(json), rest) => {
             Ok(Response::from_parts(metadata, pb::Object { json }, rest))
         }
         _ => Err(Status::internal("this call returns one object")),

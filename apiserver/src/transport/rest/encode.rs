@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::negotiation::{Format, Negotiated, View};
 use super::protobuf::{self, Encoder, TRANSCODE_SPEEDUP};
 use super::{lists, watch};
+use crate::audit::AuditContext;
 use crate::error::Error;
 use crate::handlers::Reply;
 use crate::offload;
@@ -30,35 +31,42 @@ pub(super) async fn encode(
     reply: Reply,
     negotiated: &Negotiated,
     query: &Query,
+    audit: &AuditContext,
 ) -> Result<Response, Error> {
-    let is_plain = negotiated.view == View::Whole && negotiated.format == Format::Json && !negotiated.pretty;
-    let (value, code) = match reply {
+    let (code, json, source) = match reply {
         Reply::Watch(stream) => return watch::watch(scheme, *stream, negotiated, query),
-        Reply::List(list) => return lists::encode(scheme, resource, list, negotiated, query).await,
-        Reply::Object { json, created, source } => {
-            let code = if created { StatusCode::CREATED } else { StatusCode::OK };
-            if is_plain {
-                return Ok(json_response(code, json));
-            }
-            let encoded = match (Encoder::new(scheme, resource, negotiated), source) {
-                (Some(encoder), Some(object)) if !negotiated.view.is_list() => {
-                    Some(encoder.encode(&object, Retention::WhileUsed).await)
-                }
-                (Some(_), None) if negotiated.view == View::Whole => {
-                    offload::charge(json.len() / TRANSCODE_SPEEDUP).await;
-                    protobuf::from_json(&json)
-                }
-                _ => None,
-            };
-            if let Some(encoded) = encoded {
-                return Ok(respond(code, protobuf::MEDIA_TYPE, encoded.into_object().into()));
-            }
-            offload::charge(json.len()).await;
-            let object: Value = serde_json::from_slice(&json).map_err(Error::internal)?;
-            (view(scheme, resource, object, negotiated, query)?, code)
-        }
+        Reply::List(list) => return lists::encode(scheme, resource, list, negotiated, query, audit).await,
+        Reply::Object { json, created: true, source } => (StatusCode::CREATED, json, source),
+        Reply::Object { json, created: false, source } => (StatusCode::OK, json, source),
+        Reply::Accepted(json) => (StatusCode::ACCEPTED, json, None),
     };
-    Ok(value_response(code, &value, negotiated))
+    if negotiated.view == View::Whole && negotiated.format == Format::Json && !negotiated.pretty {
+        return Ok(json_response(code, json));
+    }
+
+    let encoded = match (Encoder::new(scheme, resource, negotiated), source) {
+        (Some(encoder), Some(object)) if !negotiated.view.is_list() => {
+            Some(encoder.encode(&object, Retention::WhileUsed).await)
+        }
+        (Some(_), None) if negotiated.view == View::Whole => {
+            offload::charge(json.len() / TRANSCODE_SPEEDUP).await;
+            protobuf::from_json(&json)
+        }
+        _ => None,
+    };
+    if let Some(encoded) = encoded {
+        return Ok(respond(code, protobuf::MEDIA_TYPE, encoded.into_object().into()));
+    }
+
+    offload::charge(json.len()).await;
+    let object: Value = serde_json::from_slice(&json).map_err(Error::internal)?;
+    Ok(value_response(code, &view(scheme, resource, object, negotiated, query)?, negotiated))
+}
+
+/// The response to a request that ran out of time. Upstream labels its `Status` as text, on which client-go tells the
+/// user that the request may still take effect.
+pub(super) fn timeout(error: &Error) -> Response {
+    respond(StatusCode::GATEWAY_TIMEOUT, "text/plain; charset=utf-8", error.status().to_string().into())
 }
 
 /// An error response in the negotiated format.

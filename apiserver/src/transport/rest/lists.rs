@@ -18,6 +18,7 @@ use super::encode::{
 };
 use super::negotiation::{Format, Negotiated, View};
 use super::protobuf::Encoder;
+use crate::audit::AuditContext;
 use crate::error::Error;
 use crate::handlers::List;
 use crate::offload;
@@ -50,6 +51,7 @@ pub(super) async fn encode(
     list: List,
     negotiated: &Negotiated,
     query: &Query,
+    audit: &AuditContext,
 ) -> Result<Response, Error> {
     let custom = is_custom(resource);
     let mut head = Head {
@@ -84,6 +86,9 @@ pub(super) async fn encode(
             ItemView::Row(Box::new(rows))
         }
     };
+    let whole = || head.whole(list.objects.iter().map(|object| shown.value(object, custom)).collect());
+    audit.record_list(&list.objects, whole).await;
+
     if let Some(encoder) = Encoder::new(scheme, resource, negotiated) {
         let framing = ListFraming::new(&head.api_version, &head.kind, &head.metadata);
         return Ok(encoder.list(framing, list.objects).await);

@@ -93,6 +93,9 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
         (Ok(response), Some(socket)) if response.status().is_success() => {
             socket.upgrade(&rest.egress.drain, response)
         }
+        (Err(error @ Error::Timeout { .. }), _) if context.warnings.is_terminated() => {
+            encode::timeout(&error)
+        }
         (result, _) => result.unwrap_or_else(|error| encode::rejection(&error, &negotiated)),
     };
     let is_stream = for_watch || connect::STREAMS.contains(&route.access.subresource.as_str());
@@ -198,7 +201,7 @@ async fn dispatch(
     context.audit.record_body(&work.body, &work.content_type);
     let reply = handlers::run_limited(&rest.handlers, &work, &context.warnings).await?;
     let reply = reply.until_drain(parts.extensions.get());
-    encode::encode(&rest.scheme, &work.resource, reply, &negotiated, query).await
+    encode::encode(&rest.scheme, &work.resource, reply, &negotiated, query, &context.audit).await
 }
 
 /// Removes the headers that were meant for this server, and passes on the trace context.

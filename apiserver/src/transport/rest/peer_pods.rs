@@ -40,7 +40,7 @@ pub(super) async fn respond(
             let events = stream::unfold(watch, |mut watch| async move { Some((watch.next().await?, watch)) });
             events.flat_map(stream::iter).map(line).boxed()
         }
-        Reply::Object { .. } => return Err(Error::MethodNotAllowed),
+        Reply::Object { .. } | Reply::Accepted(_) => return Err(Error::MethodNotAllowed),
     };
     Ok(encode::respond(
         StatusCode::OK,
