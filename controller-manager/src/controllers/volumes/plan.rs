@@ -68,7 +68,10 @@ pub(super) fn claim(
         (Some(_), Some(volume)) if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none()) => {
             let attributes =
                 (!has_attributes(volume, claim)).then_some("volumeAttributesClassName does not match");
-            match mismatch(volume, claim).or(attributes) {
+            let deletion = volume
+                .is_terminating()
+                .then(|| format!("the volume is marked for deletion {:?}", volume.name()));
+            match deletion.as_deref().or(mismatch(volume, claim)).or(attributes) {
                 Some(why) if !is_bound(claim) => {
                     let message = format!("Cannot bind to requested volume \"{}\": {why}", volume.name());
                     pending(claim, Some((EventType::Warning, "VolumeMismatch", message)))
@@ -136,7 +139,9 @@ fn unbound(
     let may_have = |volume: &&Arc<PersistentVolume>| {
         is_bound_to(volume, claim) || !waits && is_reachable(volume) && has_attributes(volume, claim)
     };
-    if let Some(volume) = volume::candidates(claim, volumes).into_iter().find(may_have) {
+    // A volume with more access modes is left for the claims that need them, even if it is smaller.
+    let modes = |volume: &&Arc<PersistentVolume>| volume.spec.as_ref()?.access_modes.as_ref().map(Vec::len);
+    if let Some(volume) = volume::candidates(claim, volumes).into_iter().filter(may_have).min_by_key(modes) {
         return bind(volume, claim);
     }
     let Some(name) = volume::class(claim) else {
@@ -273,6 +278,31 @@ mod tests {
     use crate::tests::fixtures::parse;
     use api::volume::SELECTED_NODE;
     use serde_json::json;
+
+    #[test]
+    fn a_claim_gets_the_fewest_access_modes_and_no_volume_that_is_being_deleted() {
+        let volume = |metadata, size: &str, modes: &[&str]| {
+            Arc::new(parse(
+                &json!({"metadata": metadata, "spec": {"capacity": {"storage": size}, "accessModes": modes}}),
+            ))
+        };
+        let volumes = [
+            volume(json!({"name": "shared"}), "1Gi", &["ReadWriteOnce", "ReadWriteMany"]),
+            volume(json!({"name": "large"}), "3Gi", &["ReadWriteOnce"]),
+            volume(json!({"name": "small"}), "2Gi", &["ReadWriteOnce"]),
+            volume(
+                json!({"name": "deleted", "deletionTimestamp": "2020-01-01T00:00:00Z"}),
+                "1Gi",
+                &["ReadWriteOnce"],
+            ),
+        ];
+
+        for (named, expected) in [("", Some("small")), ("shared", Some("shared")), ("deleted", None)] {
+            let wanted = parse(&json!({"spec": {"accessModes": ["ReadWriteOnce"], "volumeName": named}}));
+            let plan = claim(&wanted, &volumes, None, &|_| true);
+            assert_eq!(plan.volume.as_ref().map(|volume| volume.name()), expected);
+        }
+    }
 
     #[test]
     fn a_class_with_a_provisioner_is_asked_for_a_volume() {
