@@ -8,7 +8,10 @@ use std::time::Duration;
 use client::{Error, WorkQueue};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use rand::seq::SliceRandom;
 use serde::Serialize;
+
+use crate::steps;
 
 /// A sync that reads fewer objects than this is queued without delay.
 const MIN_COALESCED_SIZE: usize = 50;
@@ -54,7 +57,10 @@ pub(crate) fn add_after<K: Clone + Eq + Hash + Ord>(queue: &WorkQueue<K>, key: K
 }
 
 /// Runs `task` for `0..count` in batches of 1, 2, 4 and so on, because a write that fails (on quota, say) would fail
-/// for all. Stops after the first batch with a failure, and returns the number of successes and the first error.
+/// for all. Returns the number of successes and an error.
+///
+/// A rejection may be about one node or ordinal, so the other tasks get one more start, in random order.
+///
 /// Each task creates a copy of `template`, so large templates get smaller batches, and tasks beyond [`per_sync`] are
 /// left to the next sync.
 pub(crate) async fn slow_start<F, R>(
@@ -69,17 +75,27 @@ where
     let bytes_each = if count > 1 { bytes(template) } else { 1 };
     let (count, max_batch) =
         (count.min(per_sync(bytes_each)), (MAX_BATCH_BYTES / bytes_each).clamp(1, MAX_BATCH_SIZE));
-    let (mut start, mut succeeded, mut batch) = (0, 0, 1);
-    while start < count {
-        let end = (start + batch).min(count);
-        let results = join_all((start..end).map(&task)).await;
+    let mut waiting: Vec<_> = (0..count).collect();
+    let mut succeeded = 0;
+    let mut batch = 1;
+    let mut rejection = None;
+
+    while !waiting.is_empty() {
+        let results = join_all(waiting.drain(..batch.min(waiting.len())).map(&task)).await;
         succeeded += results.iter().filter(|result| result.is_ok()).count();
-        if let Some(error) = results.into_iter().find_map(Result::err) {
-            return (succeeded, Some(error));
+        match results.into_iter().find_map(Result::err) {
+            None => batch = (batch * 2).min(max_batch),
+            Some(error) if rejection.is_some() || steps::is_transient(&error) => {
+                return (succeeded, Some(error));
+            }
+            Some(error) => {
+                rejection = Some(error);
+                waiting.shuffle(&mut rand::rng());
+                batch = 1;
+            }
         }
-        (start, batch) = (end, (batch * 2).min(max_batch));
     }
-    (succeeded, None)
+    (succeeded, rejection)
 }
 
 /// The maximum number of calls that [`all`] has in flight.
@@ -117,6 +133,20 @@ mod tests {
         })
         .await;
         assert_eq!((succeeded, error.is_some(), tries.into_inner()), (6, true, 7));
+    }
+
+    #[tokio::test]
+    async fn slow_start_passes_one_rejected_task_but_does_not_try_all_in_vain() {
+        for (rejected, expected) in [(1, (99, 100)), (100, (0, 2))] {
+            let tries = AtomicUsize::new(0);
+            let (succeeded, error) = slow_start(100, &"", |at| {
+                tries.fetch_add(1, Ordering::SeqCst);
+                async move { if at < rejected { Err(Error::Api(Box::default())) } else { Ok(()) } }
+            })
+            .await;
+            assert_eq!((succeeded, tries.into_inner()), expected);
+            assert!(error.is_some());
+        }
     }
 
     #[tokio::test]

@@ -149,6 +149,8 @@ shared! {
             let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
             selector.map(|it| by_selector(budget.namespace(), it.match_labels.as_ref())).unwrap_or_default()
         });
+        claims_by_owner: PersistentVolumeClaim =
+            claims.index_many(|claim| claim.metadata.owner_references.iter().flatten().map(|it| it.uid.clone()).collect());
         claims_by_uid: PersistentVolumeClaim = claims.index(|claim| Some(claim.uid()));
         jobs_by_owner: Job = jobs.index(owner_uid);
         orphan_pods: Pod = pods.index_many(orphans_by_label);

@@ -12,6 +12,7 @@ use crate::caches::Shared;
 use crate::context::Context;
 use crate::object_meta::CachedObject;
 use crate::pods::Pod;
+use crate::steps::Steps;
 use crate::{live, selection};
 
 /// What to do about the objects an owner might control.
@@ -48,11 +49,13 @@ pub(crate) fn plan<O: Object, K: CachedObject>(
     claims
 }
 
-/// Adopts and releases objects as planned, and returns all that the owner now controls.
+/// Adopts and releases objects as planned, and returns all that the owner now controls. A rejected release goes into
+/// `steps`. A rejected adoption is an error, since the owner would otherwise create a duplicate of the orphan.
 pub(crate) async fn execute<O: Object, K: Shared>(
     ctx: &Context,
     owner: &O,
     claims: Claims<K>,
+    steps: &mut Steps,
 ) -> Result<Vec<Arc<K>>, Error> {
     let mut controlled = claims.kept;
     if claims.adopt.is_empty() && claims.release.is_empty() {
@@ -65,16 +68,19 @@ pub(crate) async fn execute<O: Object, K: Shared>(
         if let Some(finalizer) = claims.finalizer {
             patch["$deleteFromPrimitiveList/finalizers"] = json!([finalizer]);
         }
-        ctx.patch_metadata(&*object, patch).await?;
+        steps.record(ctx.patch_metadata(&*object, patch).await)?;
     }
+
+    let mut adoptions = Steps::default();
     for object in claims.adopt {
         let mut patch = json!({"ownerReferences": [owner.controller_reference()]});
         if let Some(finalizer) = claims.finalizer {
             patch["finalizers"] = json!([finalizer]);
         }
-        controlled.extend(ctx.patch_metadata(&*object, patch).await?.map(Arc::new));
+        let adopted = adoptions.record(ctx.patch_metadata(&*object, patch).await)?;
+        controlled.extend(adopted.flatten().map(Arc::new));
     }
-    Ok(controlled)
+    adoptions.finish().map(|()| controlled)
 }
 
 /// Classifies the pods that an owner controls, and the orphans that it selects and `may_adopt`.

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::caches::Shared;
 use crate::context::Context;
 use crate::setup::Setup;
+use crate::steps::{Steps, is_transient};
 use crate::{controller_ref, live, selection, template_hash};
 
 /// An owner's revisions, split into that of its current template and the rest.
@@ -116,10 +117,11 @@ pub(crate) async fn claim<O: Object>(
     ctx: &Context,
     owner: &O,
     selector: &Labels,
+    steps: &mut Steps,
 ) -> Result<Vec<Arc<ControllerRevision>>, Error> {
     let orphans = selection::select(&ctx.caches.orphan_revisions, owner.namespace(), selector);
     let claims = controller_ref::plan(owner, selector, orphans);
-    controller_ref::execute(ctx, owner, claims).await?;
+    controller_ref::execute(ctx, owner, claims, steps).await?;
     Ok(selection::owned(&ctx.caches.revisions_by_owner, owner.namespace(), owner.uid()))
 }
 
@@ -141,11 +143,12 @@ pub(crate) async fn prune<O: Object>(
     owner: &O,
     surplus: Vec<Arc<ControllerRevision>>,
 ) -> Result<(), Error> {
+    let mut steps = Steps::default();
     for revision in surplus {
         live::confirm(&ctx.client, owner).await?;
-        ctx.delete(&*revision).await?;
+        steps.record(ctx.delete(&*revision).await)?;
     }
-    Ok(())
+    steps.finish()
 }
 
 /// Increments `status.collisionCount`. Fails on overflow.
@@ -154,8 +157,32 @@ pub(crate) fn next_collision_count(count: i32) -> Result<i32, Error> {
 }
 
 /// Stores the current revision if it has changed. `None` if its name belongs to another template: increment the
-/// collision count and retry.
-pub(crate) async fn write(ctx: &Context, history: &History) -> Result<Option<ControllerRevision>, Error> {
+/// collision count and retry. A rejection goes into `steps`, and the revision is returned as it was planned.
+pub(crate) async fn write(
+    ctx: &Context,
+    owner: &impl Object,
+    history: &History,
+    steps: &mut Steps,
+) -> Result<Option<ControllerRevision>, Error> {
+    let result = try_write(ctx, history).await;
+    if let Some(error) = result.as_ref().err().filter(|error| !is_transient(error)) {
+        let reason = if is_stored(&history.current) { "FailedUpdate" } else { "FailedCreate" };
+        ctx.warn(
+            owner,
+            reason,
+            format!("Error writing ControllerRevision {}: {error}", history.current.name()),
+        );
+    }
+
+    Ok(steps.record(result)?.unwrap_or_else(|| Some(history.current.clone())))
+}
+
+/// Whether the revision exists. A rollout waits for that, or `kubectl rollout undo` would pick the wrong revision.
+pub(crate) fn is_stored(revision: &ControllerRevision) -> bool {
+    !revision.uid().is_empty()
+}
+
+async fn try_write(ctx: &Context, history: &History) -> Result<Option<ControllerRevision>, Error> {
     let (api, current) = (ctx.api::<ControllerRevision>(), &history.current);
     if !history.is_changed {
         return Ok(Some(current.clone()));

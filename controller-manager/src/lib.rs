@@ -4,6 +4,7 @@
 //! - `caches`, `context`, `setup`: shared informers, clients and workers
 //! - `controller_ref`, `pod_control`, `history`: adoption, pod writes, ControllerRevisions
 //! - `live`: uncached reads before a destructive write
+//! - `steps`: keeps a sync going after a rejected write
 //! - `pods`, `selection`: the cached form of a pod, and selectors as index lookups
 
 mod annotations;
@@ -23,6 +24,7 @@ mod pod_control;
 mod pods;
 mod selection;
 mod setup;
+mod steps;
 mod taints;
 mod template_hash;
 #[cfg(test)]

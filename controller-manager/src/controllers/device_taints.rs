@@ -18,6 +18,7 @@ use super::resource_claims::plan::reserving_pods;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::taints::NO_EXECUTE;
 use crate::{caches, pod_control, pods};
 
@@ -143,13 +144,16 @@ impl Controller {
         if deadline(&claim, &self.live_slices(&claim).await?, first_seen).is_none_or(|end| end > now) {
             return Ok(Next::After(RECHECK_DELAY));
         }
+
+        let mut steps = Steps::default();
         for pod in self.users(&claim) {
             let (reason, message) =
                 ("DeletionByDeviceTaintManager", "Device Taint manager: deleting due to NoExecute taint");
-            pod_control::evict(&self.ctx, &pod, reason, message).await?;
-            self.event(&pod, "Marking for deletion");
+            if steps.record(pod_control::evict(&self.ctx, &pod, reason, message).await)?.is_some() {
+                self.event(&pod, "Marking for deletion");
+            }
         }
-        Ok(Next::Wait)
+        steps.finish().map(|()| Next::Wait)
     }
 
     async fn live_slices(&self, claim: &ResourceClaim) -> Result<Vec<Arc<ResourceSlice>>, Error> {

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::Steps;
 
 const NAME: &str = "ephemeral-volume-controller";
 const COMPONENT: &str = "ephemeral_volume";
@@ -68,17 +69,20 @@ pub(super) fn register(setup: &mut Setup) {
 }
 
 async fn sync(ctx: Arc<Context>, pod: Arc<Pod>) -> Result<Next, Error> {
+    let mut steps = Steps::default();
+    let mut next = Next::Wait;
     for (volume, claim) in plan(&pod, |key| ctx.caches.claims.get(key)) {
         let record =
             |error: &str| ctx.warn(&*pod, "FailedBinding", format!("ephemeral volume {volume}: {error}"));
         let Ok(claim) = claim.inspect_err(|error| record(error)) else {
-            return Ok(Next::After(CONFLICT_RETRY_DELAY));
+            next = Next::After(CONFLICT_RETRY_DELAY);
+            continue;
         };
-        ctx.create(&claim)
-            .await
-            .inspect_err(|error| record(&format!("create PVC {}: {error}", claim.name())))?;
+        let created = ctx.create(&claim).await;
+        steps
+            .record(created.inspect_err(|error| record(&format!("create PVC {}: {error}", claim.name()))))?;
     }
-    Ok(Next::Wait)
+    steps.finish().map(|()| next)
 }
 
 #[cfg(test)]

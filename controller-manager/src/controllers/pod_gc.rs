@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::{batch, nodes, pod_control, pods, selection};
 
 const NAME: &str = "pod-garbage-collector-controller";
@@ -113,9 +114,14 @@ impl Collector {
         let mut to_delete = plan(&candidates, &nodes, self.threshold);
         let orphans = to_delete.iter().filter(|(reason, _)| *reason == Reason::Orphaned);
         let nodes: HashSet<_> = orphans.map(|(_, pod)| pods::node_name(pod).to_owned()).collect();
-        let lost = self.confirm_missing(nodes).await?;
+
+        let mut steps = Steps::default();
+        let lost = steps.record(self.confirm_missing(nodes).await)?.unwrap_or_default();
         to_delete.retain(|(reason, pod)| *reason != Reason::Orphaned || lost.contains(pods::node_name(pod)));
-        batch::all(to_delete.iter().map(|(reason, pod)| self.force_delete(*reason, pod))).await
+        steps.record(
+            batch::all(to_delete.iter().map(|(reason, pod)| self.force_delete(*reason, pod))).await,
+        )?;
+        steps.finish()
     }
 
     /// The missing nodes whose quarantine is over and whose absence a live read confirms.

@@ -25,6 +25,7 @@ use crate::caches::{self, Caches, Shared};
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::SyncError;
 use crate::{batch, discovery, live, pods};
 
 const NAME: &str = "resourcequota-controller";
@@ -112,7 +113,7 @@ fn pod_usage(spec: &ResourceQuotaSpec, pods: &[Arc<Pod>], now: Timestamp) -> Amo
     sum
 }
 
-async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
+async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
     let Some(quota) = live::find::<ResourceQuota>(&ctx.client, &key).await? else {
         return Ok(Next::Wait);
     };
@@ -121,24 +122,26 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
     let (watched, others): (BTreeSet<_>, BTreeSet<_>) =
         limited.partition(|(group, resource)| group.is_empty() && WATCHED.contains(resource));
     let next = Next::After(if others.is_empty() { RESYNC_PERIOD } else { RECOUNT_PERIOD });
-    let mut usage = Vec::new();
+
+    let mut usage = Usage::default();
     if !others.is_empty() {
         for resource in discovery::resources(&ctx.client).await? {
             let is_limited = others.contains(&(&*resource.target.group, &*resource.target.resource));
             if is_limited && resource.namespaced && resource.can(&["list"]) {
-                usage.extend(count(&ctx, spec, resource.target.clone().in_namespace(&key.namespace)).await?);
+                usage.add(&ctx, spec, resource.target.clone().in_namespace(&key.namespace)).await;
             }
         }
     }
-    let estimate = plan(&quota, usage.iter().cloned().chain(cached(&ctx, spec, &key.namespace)));
+    let estimate = usage.status(&quota, cached(&ctx, spec, &key.namespace));
     if quota.status.as_ref() == Some(&estimate) {
-        return Ok(next);
+        return usage.finish(next);
     }
+
     for (_, resource) in watched {
         let target = Target { version: "v1".to_owned(), resource: resource.to_owned(), ..Target::default() };
-        usage.extend(count(&ctx, spec, target.in_namespace(&key.namespace)).await?);
+        usage.add(&ctx, spec, target.in_namespace(&key.namespace)).await;
     }
-    let status = plan(&quota, usage.into_iter());
+    let status = usage.status(&quota, Vec::new());
     // A cache that is behind may never report the end of an object that it has not seen.
     let next = if status == estimate { next } else { Next::After(RECOUNT_PERIOD) };
     if quota.status.as_ref() != Some(&status) {
@@ -146,7 +149,45 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
             .update_status(&ResourceQuota { status: Some(status), ..quota.clone() })
             .await?;
     }
-    Ok(next)
+    usage.finish(next)
+}
+
+/// The live usage of the collections that a recount has read.
+#[derive(Default)]
+struct Usage {
+    amounts: Vec<Amounts>,
+    /// The collections that could not be listed, as when their conversion webhook or aggregated API is down.
+    unlisted: Vec<(Target, Error)>,
+}
+
+impl Usage {
+    async fn add(&mut self, ctx: &Context, spec: &ResourceQuotaSpec, target: Target) {
+        match count(ctx, spec, target.clone()).await {
+            Ok(amounts) => self.amounts.extend(amounts),
+            Err(error) => self.unlisted.push((target, error)),
+        }
+    }
+
+    /// The status with `cached` usage added. An unlisted resource keeps its former usage, or stays unknown.
+    fn status(&self, quota: &ResourceQuota, cached: Vec<Amounts>) -> ResourceQuotaStatus {
+        let mut status = plan(quota, self.amounts.iter().cloned().chain(cached));
+        let before = quota.status.as_ref().and_then(|status| status.used.as_ref());
+        let amount = |(name, counted): (String, Text)| {
+            let is_about = |(target, _): &(Target, Error)| {
+                quota::limited_resource(&name) == (&*target.group, &*target.resource)
+            };
+            let amount =
+                if self.unlisted.iter().any(is_about) { before?.get(&name)?.clone() } else { counted };
+            Some((name, amount))
+        };
+
+        status.used = status.used.map(|used| used.into_iter().filter_map(amount).collect());
+        status
+    }
+
+    fn finish(mut self, next: Next) -> Result<Next, SyncError> {
+        self.unlisted.pop().map_or(Ok(next), |(_, error)| Err(SyncError { error, next }))
+    }
 }
 
 /// The usage of each live object in a collection.
@@ -184,6 +225,26 @@ fn cached(ctx: &Context, spec: &ResourceQuotaSpec, namespace: &str) -> Vec<Amoun
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_resource_that_cannot_be_listed_keeps_its_usage_and_the_others_are_recounted() {
+        let hard = serde_json::json!({"pods": "5", "count/a.example.com": "5", "count/b.example.com": "5"});
+        let used = serde_json::json!({"pods": "5", "count/a.example.com": "3"});
+        let quota =
+            serde_json::from_value(serde_json::json!({"spec": {"hard": hard}, "status": {"used": used}}))
+                .unwrap();
+        let unlisted = ["a", "b"].map(|resource| {
+            let target =
+                Target { group: "example.com".into(), resource: resource.into(), ..Target::default() };
+            (target, Error::Api(Box::default()))
+        });
+
+        let status = Usage { amounts: Vec::new(), unlisted: unlisted.into() }.status(&quota, Vec::new());
+        assert_eq!(
+            serde_json::json!(status.used),
+            serde_json::json!({"pods": "0", "count/a.example.com": "3"})
+        );
+    }
 
     #[test]
     fn the_status_sums_what_is_limited_in_the_notation_of_the_limit() {

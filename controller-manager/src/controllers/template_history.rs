@@ -13,6 +13,7 @@ use crate::caches::{Caches, Shared};
 use crate::context::Context;
 use crate::history;
 use crate::setup::Setup;
+use crate::steps::Steps;
 
 /// How many names are tried for a revision.
 const MAX_COLLISIONS: i32 = 8;
@@ -39,9 +40,17 @@ pub(super) fn register_stateful_sets(setup: &mut Setup, component: &str, hash_la
     let (queue, ctx) = (queue::<StatefulSet, ControllerRevision>(setup), setup.context(component));
     let sync = move |ctx: Arc<Context>, set: Arc<StatefulSet>| async move {
         let Some(spec) = set.spec.as_ref().filter(|_| !set.is_terminating()) else { return Ok(Next::Wait) };
-        let name =
-            record(&ctx, &*set, &spec.selector, &spec.template, spec.revision_history_limit, hash_label)
-                .await?;
+        let mut steps = Steps::default();
+        let name = record(
+            &ctx,
+            &*set,
+            &spec.selector,
+            &spec.template,
+            spec.revision_history_limit,
+            hash_label,
+            &mut steps,
+        )
+        .await?;
         let mut status = set.status.clone().unwrap_or_default();
         let is_rolled_out = status.observed_generation >= set.metadata.generation
             && [status.updated_replicas, status.ready_replicas]
@@ -54,7 +63,7 @@ pub(super) fn register_stateful_sets(setup: &mut Setup, component: &str, hash_la
         if set.status.as_ref() != Some(&status) {
             ctx.update_status(&StatefulSet { status: Some(status), ..StatefulSet::clone(&set) }).await?;
         }
-        Ok(Next::Wait)
+        steps.finish().map(|()| Next::Wait)
     };
     setup.workers("statefulset-templates", 1, &queue).only_templates().sync_objects(ctx, sync);
 }
@@ -62,11 +71,20 @@ pub(super) fn register_stateful_sets(setup: &mut Setup, component: &str, hash_la
 pub(super) fn register_daemon_sets(setup: &mut Setup, component: &str, hash_label: &'static str) {
     let (queue, ctx) = (queue::<DaemonSet, ControllerRevision>(setup), setup.context(component));
     let sync = move |ctx: Arc<Context>, set: Arc<DaemonSet>| async move {
+        let mut steps = Steps::default();
         if let Some(spec) = set.spec.as_ref().filter(|_| !set.is_terminating()) {
-            record(&ctx, &*set, &spec.selector, &spec.template, spec.revision_history_limit, hash_label)
-                .await?;
+            record(
+                &ctx,
+                &*set,
+                &spec.selector,
+                &spec.template,
+                spec.revision_history_limit,
+                hash_label,
+                &mut steps,
+            )
+            .await?;
         }
-        Ok(Next::Wait)
+        steps.finish().map(|()| Next::Wait)
     };
     setup.workers("daemonset-templates", 1, &queue).only_templates().sync_objects(ctx, sync);
 }
@@ -79,13 +97,15 @@ async fn record<O: Object>(
     template: &PodTemplateSpec,
     limit: Option<i32>,
     hash_label: &str,
+    steps: &mut Steps,
 ) -> Result<String, Error> {
     let selector = Labels::from_object(selector).map_err(|error| Error::Config(error.to_string()))?;
-    let known = history::claim(ctx, owner, &selector).await?;
+    let known = history::claim(ctx, owner, &selector, steps).await?;
     for collisions in 0..MAX_COLLISIONS {
         let history = history::plan(owner, template, Some(collisions), hash_label, known.clone());
-        if let Some(revision) = history::write(ctx, &history).await? {
-            history::prune(ctx, owner, history::surplus(&history.old, limit, |_| false)).await?;
+        if let Some(revision) = history::write(ctx, owner, &history, steps).await? {
+            let surplus = history::surplus(&history.old, limit, |_| false);
+            steps.record(history::prune(ctx, owner, surplus).await)?;
             return Ok(revision.name().to_owned());
         }
     }

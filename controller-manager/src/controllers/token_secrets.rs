@@ -13,6 +13,7 @@ use process::Reloading;
 
 use crate::context::Context;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::token_signer::Signer;
 use crate::{annotations, live};
 
@@ -141,6 +142,7 @@ impl Controller {
 
     /// Removes a deleted token Secret from the `secrets` of the accounts that list it.
     async fn unlink(self: Arc<Self>, secret: Key) -> Result<Next, Error> {
+        let mut steps = Steps::default();
         for account in self.ctx.caches.service_accounts.in_namespace(&secret.namespace) {
             if account.secrets.iter().flatten().all(|listed| listed.name.as_ref() != Some(&secret.name)) {
                 continue;
@@ -150,9 +152,9 @@ impl Controller {
                 listed.retain(|listed| listed.name.as_ref() != Some(&secret.name));
             }
             if self.ctx.api::<Secret>().get(&secret).await?.is_none() {
-                self.ctx.update(&updated).await?;
+                steps.record(self.ctx.update(&updated).await)?;
             }
         }
-        Ok(Next::Wait)
+        steps.finish().map(|()| Next::Wait)
     }
 }

@@ -7,17 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Error, EventType, Key, Next, Object, WorkQueue};
+use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, Either};
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
 
 use super::Setup;
 use crate::caches::{Caches, Shared, subject};
+use crate::steps::SyncError;
 
 /// How often a key is retried while its object, or a dependent, cannot be decoded.
 const UNDECODABLE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Boxed, so that the workers' code exists once for each type of key, and an idle worker holds no future.
-type Reconcile<K> = Box<dyn Fn(K) -> BoxFuture<'static, Result<Next, Error>> + Send + Sync>;
+type Reconcile<K> = Box<dyn Fn(K) -> BoxFuture<'static, Result<Next, SyncError>> + Send + Sync>;
 /// Finds the object that gets the Warning event if a key's sync panics, overruns or is skipped.
 type Subject<K> = Arc<dyn Fn(&Caches, &K) -> Option<ObjectReference> + Send + Sync>;
 
@@ -62,16 +64,20 @@ impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K
     }
 
     /// Calls `sync` for each key. `subject` finds the key's object, if it stands for a single one.
-    pub(crate) fn sync_keys<C: Send + Sync + 'static, R>(
+    pub(crate) fn sync_keys<C: Send + Sync + 'static, R, E>(
         self,
         subject: impl Fn(&Caches, &K) -> Option<ObjectReference> + Send + Sync + 'static,
         controller: impl Into<Arc<C>>,
         sync: impl Fn(Arc<C>, K) -> R + Send + Sync + 'static,
     ) where
-        R: Future<Output = Result<Next, Error>> + Send + 'static,
+        R: Future<Output = Result<Next, E>> + Send + 'static,
+        E: Into<SyncError> + Send + 'static,
     {
         let controller = controller.into();
-        self.start(Arc::new(subject), Box::new(move |key| Box::pin(sync(controller.clone(), key))));
+        self.start(
+            Arc::new(subject),
+            Box::new(move |key| Box::pin(sync(controller.clone(), key).err_into())),
+        );
     }
 
     fn start(self, subject: Subject<K>, reconcile: Reconcile<K>) {
@@ -84,11 +90,12 @@ impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K
             }
         });
         let (caches, recorder) = (setup.caches.clone(), setup.failure_recorder.clone());
-        let shared = Arc::new((caches, recorder, setup.shared_client.clone(), subject, reconcile));
+        let shared =
+            Arc::new((caches, recorder, setup.shared_client.clone(), subject, reconcile, queue.clone()));
         let gated = move |key: K| {
             let shared = shared.clone();
             async move {
-                let (caches, recorder, client, subject, reconcile) = &*shared;
+                let (caches, recorder, client, subject, reconcile, queue) = &*shared;
                 if skips_undecodable
                     && let Some(object) = subject(caches, &key).filter(|it| caches.is_unreadable(it))
                 {
@@ -100,7 +107,12 @@ impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K
                     Some(of) if holds_templates(caches, client, of(&key)).await? != wants_templates => {
                         Ok(Next::Wait)
                     }
-                    _ => reconcile(key).await,
+                    _ => reconcile(key.clone()).await.map_err(|SyncError { error, next }| {
+                        if let Next::After(delay) = next {
+                            queue.add_after(key, delay);
+                        }
+                        error
+                    }),
                 }
             }
         };
@@ -121,15 +133,16 @@ impl Workers<'_, Key> {
     }
 
     /// Calls `sync` with the cached object of each key, if there is one.
-    pub(crate) fn sync_objects<T: Shared, C: Send + Sync + 'static, R>(
+    pub(crate) fn sync_objects<T: Shared, C: Send + Sync + 'static, R, E>(
         self,
         controller: impl Into<Arc<C>>,
         sync: impl Fn(Arc<C>, Arc<T>) -> R + Send + Sync + 'static,
     ) where
-        R: Future<Output = Result<Next, Error>> + Send + 'static,
+        R: Future<Output = Result<Next, E>> + Send + 'static,
+        E: Into<SyncError> + Send + 'static,
     {
         let cache = T::cache(&self.setup.caches).clone();
-        self.sync_keys::<C, _>(subject::<T>, controller, move |controller, key| match cache.get(&key) {
+        self.sync_keys::<C, _, E>(subject::<T>, controller, move |controller, key| match cache.get(&key) {
             Some(object) => Either::Left(sync(controller, object)),
             None => Either::Right(ready(Ok(Next::Wait))),
         });

@@ -18,6 +18,22 @@ use crate::resources::{Condition, Placement, PlacementPolicy, PlacementStatus, P
 
 /// Writes a template's Placement and status. `decision` is `None` if the template is gone.
 pub(super) async fn report(hub: &Hub, id: &Id, decision: Option<&Decision>) -> Result<(), Error> {
+    let placed = report_placement(hub, id, decision).await;
+    match decision.and_then(|it| Some((it, aggregate::patch(id.kind(), it, Timestamp::now())?))) {
+        // Without its Placement, a mirrored status could not be told from an operator's, and would never be cleared.
+        Some(_)
+            if placed.is_err()
+                && aggregate::is_mirrored(id.kind())
+                && hub.placements.get(&id.placement()).is_none() =>
+        {
+            placed
+        }
+        Some((decision, status)) => placed.and(write_status(hub, id, decision, status).await),
+        None => placed,
+    }
+}
+
+async fn report_placement(hub: &Hub, id: &Id, decision: Option<&Decision>) -> Result<(), Error> {
     let placed = decision.and_then(|decision| Some((decision, status::placement(id, decision)?)));
     match (placed, hub.placements.get(&id.placement())) {
         (Some((decision, status)), old) => {
@@ -35,10 +51,7 @@ pub(super) async fn report(hub: &Hub, id: &Id, decision: Option<&Decision>) -> R
         }
         (None, _) => {}
     }
-    match decision.and_then(|it| Some((it, aggregate::patch(id.kind(), it, Timestamp::now())?))) {
-        Some((decision, status)) => write_status(hub, id, decision, status).await,
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 async fn write_status(hub: &Hub, id: &Id, decision: &Decision, status: Value) -> Result<(), Error> {
@@ -102,6 +115,8 @@ pub(super) async fn report_policies(hub: &Hub, recorder: &Recorder, namespace: &
         }
         None::<()>
     });
+
+    let mut result = Ok(());
     for policy in policies.iter().filter(|policy| policy.object.spec.resources.iter().all(is_listed)) {
         let (templates, overruled) = counts.remove(policy.object.name()).unwrap_or_default();
         let unknown = policy.object.spec.resources.iter().enumerate().find_map(|(at, one)| {
@@ -120,10 +135,11 @@ pub(super) async fn report_policies(hub: &Hub, recorder: &Recorder, namespace: &
                 recorder.event(reference(&policy.object), EventType::Warning, "UnknownKind", message);
             }
             let changed = PlacementPolicy { status, ..policy.object.clone() };
-            hub.policies.observe_owned(Policy::new(hub.client.api().update_status(&changed).await?));
+            let written = hub.client.api().update_status(&changed).await;
+            result = result.and(written.map(|policy| hub.policies.observe_owned(Policy::new(policy))));
         }
     }
-    Ok(Next::Wait)
+    result.map(|()| Next::Wait)
 }
 
 fn policy_status(

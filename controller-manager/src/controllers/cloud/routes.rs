@@ -19,6 +19,7 @@ use tracing::warn;
 use crate::context::Context;
 use crate::live;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 
 const NAME: &str = "node-route-controller";
 const CONDITION: &str = "NetworkUnavailable";
@@ -67,7 +68,7 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>, _: &'static str) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, _: &'static str) -> Result<Next, SyncError> {
         let listed = self
             .routes
             .list()
@@ -75,22 +76,23 @@ impl Controller {
             .inspect_err(|error| warn!(%error, "cannot list the cloud provider's routes"));
         let Ok(present) = listed else { return Ok(Next::After(self.period)) };
         let nodes = self.ctx.caches.nodes.list();
+
+        let mut steps = Steps::default();
         if !surplus(&present, &nodes.iter().flat_map(|node| desired(node)).collect(), &self.cluster)
             .is_empty()
         {
             let mut needed = BTreeSet::new();
-            live::scan(&self.ctx.client, &Target::of::<Node>(), "", |node: Node| {
-                needed.extend(desired(&node))
-            })
-            .await?;
-            for route in surplus(&present, &needed, &self.cluster) {
+            let visit = |node: Node| needed.extend(desired(&node));
+            let listed =
+                steps.record(live::scan(&self.ctx.client, &Target::of::<Node>(), "", visit).await)?;
+            for route in listed.map(|()| surplus(&present, &needed, &self.cluster)).unwrap_or_default() {
                 if let Err(error) = self.routes.delete(route).await {
                     warn!(destination = %route.destination, %error, "cannot delete a stale cloud route");
                 }
             }
         }
         let present: BTreeSet<_> = present.into_iter().collect();
-        let mut result = Ok(Next::After(self.period));
+        let mut result = Ok(());
         for node in nodes.iter().filter(|node| !desired(node).is_empty()) {
             let mut is_routed = true;
             for route in desired(node).iter().filter(|route| !present.contains(route)) {
@@ -100,7 +102,8 @@ impl Controller {
             // A node whose status cannot be written must not keep later nodes from their routes.
             result = self.report(node, is_routed).await.and(result);
         }
-        result
+        steps.record(result)?;
+        steps.finish_with(Next::After(self.period))
     }
 
     /// Creates a node's route. Returns false, and records an event, if that fails.

@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 
 use crate::context::Context;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{live, selection};
 
 const NAME: &str = "cronjob-controller";
@@ -30,26 +31,35 @@ pub(super) fn register(setup: &mut Setup) {
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
 }
 
-async fn sync(ctx: Arc<Context>, cron: Arc<CronJob>) -> Result<Next, Error> {
+async fn sync(ctx: Arc<Context>, cron: Arc<CronJob>) -> Result<Next, SyncError> {
     let jobs = selection::owned(&ctx.caches.jobs_by_owner, cron.namespace(), cron.uid());
     let plan = plan::plan(&cron, &jobs, Timestamp::now());
     for (kind, reason, message) in plan.events {
         ctx.recorder.event(reference(&*cron), kind, reason, message);
     }
-    for job in &plan.delete {
-        delete(&ctx, &cron, job).await?;
-    }
+
+    let mut steps = Steps::default();
     let mut status = plan.status;
-    if let Some((job, time)) = plan.create
-        && let Some(created) = create(&ctx, &cron, &job).await?
+    let mut may_start = true;
+    for job in &plan.delete {
+        let is_deleted = steps.record(delete(&ctx, &cron, job).await)?.is_some();
+        // With `concurrencyPolicy: Replace`, the next run must not start beside this one.
+        if !is_deleted && super::job::terminal_condition(job).is_none() {
+            status.active.get_or_insert_default().push(reference(&**job));
+            may_start = false;
+        }
+    }
+
+    if let Some((job, time)) = plan.create.filter(|_| may_start)
+        && let Some(created) = steps.record(create(&ctx, &cron, &job).await)?.flatten()
     {
         status = plan::with_started_job(status, &created, time);
     }
     if cron.status.clone().unwrap_or_default() != status {
         let updated = CronJob { status: Some(status), ..CronJob::clone(&cron) };
-        ctx.update_status(&updated).await?;
+        steps.record(ctx.update_status(&updated).await)?;
     }
-    Ok(plan.wait.map_or(Next::Wait, Next::After))
+    steps.finish_with(plan.wait.map_or(Next::Wait, Next::After))
 }
 
 /// Creates the Job, or finds the one that an earlier attempt created. `None` if another owner's Job has the name.

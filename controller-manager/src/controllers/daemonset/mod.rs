@@ -24,8 +24,8 @@ use tokio::time::Instant;
 use self::plan::{Observed, Plan};
 use crate::context::Context;
 use crate::object_meta::CachedObject;
-use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, controller_ref, history, live, pod_control, pods, taints};
 
 const NAME: &str = "daemonset-controller";
@@ -80,7 +80,7 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>, set: Arc<DaemonSet>) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, set: Arc<DaemonSet>) -> Result<Next, SyncError> {
         let Some(spec) = set.spec.as_ref().filter(|_| !set.is_terminating()) else { return Ok(Next::Wait) };
         let selector = Labels::from_object(&spec.selector).ok().filter(|selector| !selector.is_empty());
         let Some(selector) = selector else {
@@ -89,10 +89,15 @@ impl Controller {
             return Ok(Next::Wait);
         };
         pod_control::confirm_creations(&self.ctx, &*set, &selector).await?;
+
+        let mut steps = Steps::default();
+        let claims = controller_ref::plan_pods(&self.ctx, &*set, &selector, |_| true);
+        let owned = controller_ref::execute(&self.ctx, &*set, claims, &mut steps).await?;
+
         let collisions = set.status.as_ref().and_then(|status| status.collision_count);
-        let known = history::claim(&self.ctx, &*set, &selector).await?;
+        let known = history::claim(&self.ctx, &*set, &selector, &mut steps).await?;
         let history = history::plan(&*set, &spec.template, collisions, HASH_LABEL, known);
-        let Some(revision) = history::write(&self.ctx, &history).await? else {
+        let Some(revision) = history::write(&self.ctx, &*set, &history, &mut steps).await? else {
             let mut set = DaemonSet::clone(&set);
             set.status.get_or_insert_default().collision_count =
                 Some(history::next_collision_count(collisions.unwrap_or(0))?);
@@ -100,9 +105,10 @@ impl Controller {
             return Ok(Next::After(Duration::ZERO));
         };
         let hash = revision.meta_ref().labels.get(HASH_LABEL).cloned().unwrap_or_default();
-        let owned = self.claim(&set, &selector).await?;
+
         let nodes = self.ctx.caches.nodes.list();
-        let observed = Observed::new(&set, &hash, &nodes, &owned, Timestamp::now());
+        let mut observed = Observed::new(&set, &hash, &nodes, &owned, Timestamp::now());
+        observed.has_revision = history::is_stored(&revision);
         let (plan, recheck) = self.plan(&observed, &selector, &nodes).await?;
         let (mut plan, retry) = self.apply_backoff(&set, plan);
         let burst = MAX_BURST.max(nodes.len().div_ceil(MAX_SYNCS_TO_FILL));
@@ -110,19 +116,21 @@ impl Controller {
         plan.create.truncate(burst);
         let result = self.execute(&set, &hash, plan).await;
 
-        let owned = self.claim(&set, &selector).await?;
+        let owned = controller_ref::plan(&*set, &selector, self.ctx.caches.pods_of(&*set)).kept;
         let observed = Observed::new(&set, &hash, &nodes, &owned, Timestamp::now());
         let status = plan::status(&observed);
         if set.status.as_ref() != Some(&status) {
             let updated = DaemonSet { status: Some(status), ..DaemonSet::clone(&set) };
-            self.ctx.update_status(&updated).await?;
+            steps.record(self.ctx.update_status(&updated).await)?;
         }
-        result?;
+        steps.record(result)?;
+
         let used: HashSet<_> = owned.iter().map(|pod| pod.labels.get(HASH_LABEL)).collect();
         let is_used =
             |revision: &ControllerRevision| used.contains(&revision.meta_ref().labels.get(HASH_LABEL));
         let surplus = history::surplus(&history.old, spec.revision_history_limit, is_used);
-        history::prune(&self.ctx, &*set, surplus).await?;
+        steps.record(history::prune(&self.ctx, &*set, surplus).await)?;
+
         // Only after progress: a namespace that is being deleted rejects every pod, and that is no error.
         let has_more = is_partial && owned.len() > had;
         let soon = observed
@@ -132,7 +140,7 @@ impl Controller {
             .chain(recheck)
             .chain(has_more.then_some(Duration::ZERO))
             .min();
-        Ok(soon.map_or(Next::Wait, Next::After))
+        steps.finish_with(soon.map_or(Next::Wait, Next::After))
     }
 
     /// Plans from the caches. A plan that deletes is redone from the live pods, and skips nodes that have changed.
@@ -148,7 +156,9 @@ impl Controller {
             return Ok((plan, None));
         }
         let pods = live::dependents_of(&self.ctx.client, observed.set, selector).await?;
-        let mut plan = plan::plan(&Observed::new(observed.set, observed.hash, nodes, &pods, observed.now));
+        let mut confirmed = Observed::new(observed.set, observed.hash, nodes, &pods, observed.now);
+        confirmed.has_revision = observed.has_revision;
+        let mut plan = plan::plan(&confirmed);
         let (client, spec) = (&self.ctx.client, placement::spec_with_tolerations(observed.set));
         let fits: HashMap<_, _> =
             observed.entries.iter().map(|entry| (entry.node.as_str(), entry.eligibility)).collect();
@@ -165,11 +175,6 @@ impl Controller {
             }
         }
         Ok((plan, recheck))
-    }
-
-    async fn claim(&self, set: &DaemonSet, selector: &Labels) -> Result<Vec<Arc<Pod>>, Error> {
-        controller_ref::execute(&self.ctx, set, controller_ref::plan_pods(&self.ctx, set, selector, |_| true))
-            .await
     }
 
     /// Removes the failed pods whose node is in back-off from the plan. Also returns when the first back-off ends.

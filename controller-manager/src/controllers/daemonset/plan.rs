@@ -26,6 +26,8 @@ pub(super) struct NodePods {
 pub(super) struct Observed<'a> {
     pub(super) set: &'a DaemonSet,
     pub(super) hash: &'a str,
+    /// Whether the template's ControllerRevision is stored.
+    pub(super) has_revision: bool,
     pub(super) now: Timestamp,
     pub(super) entries: Vec<NodePods>,
     /// Unscheduled pods that are pinned to nodes which do not exist.
@@ -70,7 +72,7 @@ impl<'a> Observed<'a> {
         let entries = nodes.iter().map(&mut entry).collect();
         let mut unschedulable: Vec<_> = by_node.into_values().flatten().collect();
         unschedulable.retain(|pod| pods::node_name(pod).is_empty() && !pod.is_terminating());
-        Self { set, hash, now, entries, unschedulable }
+        Self { set, hash, has_revision: true, now, entries, unschedulable }
     }
 
     fn min_ready_seconds(&self) -> i32 {
@@ -116,7 +118,8 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
             }
         }
     }
-    if plan.create.is_empty() && plan.delete.is_empty() && plan.succeeded.is_empty() {
+    if observed.has_revision && plan.create.is_empty() && plan.delete.is_empty() && plan.succeeded.is_empty()
+    {
         rollout::rolling_update(observed, &mut plan);
         // A failed pod that the rollout deletes anyway need not wait for its back-off.
         let Plan { failed, delete, .. } = &mut plan;

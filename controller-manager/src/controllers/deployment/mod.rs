@@ -27,6 +27,7 @@ use crate::context::Context;
 use crate::object_meta::CachedObject;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, controller_ref, live, pods, selection};
 
 const NAME: &str = "deployment-controller";
@@ -98,27 +99,70 @@ fn selector(deployment: &Deployment) -> Option<Labels> {
     Labels::from_object(&deployment.spec.as_ref()?.selector).ok().filter(|selector| !selector.is_empty())
 }
 
-async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Error> {
+async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, SyncError> {
     let Some(selector) = selector(&deployment) else {
         let message = "This deployment is selecting all pods. A non-empty selector is required.";
         ctx.warn(&*deployment, "SelectingAll", message);
         return Ok(Next::Wait);
     };
-    let sets = claim(&ctx, &deployment, &selector, Mode::Local).await?;
+
+    let mut steps = Steps::default();
+    let sets = claim(&ctx, &deployment, &selector, Mode::Local, &mut steps).await?;
     let running =
         sets.iter().filter(|_| recreates(&deployment)).map(|set| (set.uid().to_owned(), running(&ctx, set)));
     let running: HashMap<_, _> = running.collect();
     let plan = plan::plan(&deployment, sets.clone(), &running, Timestamp::now());
     confirm::step(&ctx.client, &deployment, &selector, &sets, &plan.actions).await?;
+
     let mut current = Deployment::clone(&deployment);
-    let mut actions = plan.actions.into_iter().peekable();
-    while let Some(action) = actions.next() {
-        // Each status includes the previous one's changes, so only the last of a run is written.
-        if !matches!((&action, actions.peek()), (Action::Status(_), Some(Action::Status(_)))) {
-            execute(&ctx, &mut current, action, Mode::Local).await?;
+    if execute_all(&ctx, &mut current, plan.actions, Mode::Local, &mut steps).await? != Progress::AsPlanned {
+        // The planned status is void, but the counts and the Available condition must stay true.
+        let mut status =
+            status::calculate(&current, &sets, revision::find(&current, &sets), Timestamp::now());
+        status.observed_generation = current.status.as_ref().and_then(|status| status.observed_generation);
+        if current.status.as_ref() != Some(&status) {
+            steps.record(ctx.update_status(&Deployment { status: Some(status), ..current }).await)?;
         }
     }
-    Ok(plan.next)
+    steps.finish_with(plan.next)
+}
+
+/// How the writes of a plan's ReplicaSets have fared.
+#[derive(Clone, Copy, PartialEq)]
+enum Progress {
+    AsPlanned,
+    /// Other ReplicaSets may still shrink. Growth could exceed `maxSurge`.
+    ScaleDownRejected,
+    /// No pod may be given up, since its replacement will not come.
+    Blocked,
+}
+
+/// Executes the actions that depend on no rejected one.
+async fn execute_all(
+    ctx: &Context,
+    current: &mut Deployment,
+    actions: Vec<Action>,
+    mode: Mode,
+    steps: &mut Steps,
+) -> Result<Progress, Error> {
+    let mut progress = Progress::AsPlanned;
+    let mut actions = actions.into_iter().peekable();
+    while let Some(action) = actions.next() {
+        let (is_due, if_rejected) = match &action {
+            Action::Delete(_) => (true, progress),
+            // Each status includes the previous one's changes, so only the last of a run is written.
+            Action::Status(_) if matches!(actions.peek(), Some(Action::Status(_))) => continue,
+            Action::Status(_) => (progress == Progress::AsPlanned, progress),
+            Action::Update { set, from } if plan::replicas(set) < *from => {
+                (progress != Progress::Blocked, Progress::ScaleDownRejected)
+            }
+            Action::Create(_) | Action::Update { .. } => (progress == Progress::AsPlanned, Progress::Blocked),
+        };
+        if is_due && steps.record(execute(ctx, current, action, mode).await)?.is_none() {
+            progress = if_rejected;
+        }
+    }
+    Ok(progress)
 }
 
 /// The Deployment's ReplicaSets, after adopting and releasing by its selector.
@@ -127,6 +171,7 @@ async fn claim(
     deployment: &Deployment,
     selector: &Labels,
     mode: Mode,
+    steps: &mut Steps,
 ) -> Result<Vec<Arc<ReplicaSet>>, Error> {
     let namespace = deployment.namespace();
     let mut candidates = selection::owned(&ctx.caches.replica_sets_by_owner, namespace, deployment.uid());
@@ -134,7 +179,7 @@ async fn claim(
     // Beside a template, an orphan with replicas is a template too, and adoption would delete its copies.
     candidates.retain(|set| mode == Mode::Local || set.controller().is_some() || plan::replicas(set) == 0);
     let claims = controller_ref::plan(deployment, selector, candidates);
-    controller_ref::execute(ctx, deployment, claims).await
+    controller_ref::execute(ctx, deployment, claims, steps).await
 }
 
 /// Pods of a ReplicaSet that have not ended, those that are being deleted among them.
@@ -160,7 +205,7 @@ async fn execute(ctx: &Context, current: &mut Deployment, action: Action, mode: 
             ctx.delete(&*set).await?;
         }
         Action::Status(mut deployment) => {
-            deployment.metadata.resource_version = current.metadata.resource_version.take();
+            deployment.metadata.resource_version.clone_from(&current.metadata.resource_version);
             *current = ctx.update_status(&deployment).await?;
         }
     }
@@ -171,7 +216,7 @@ async fn execute(ctx: &Context, current: &mut Deployment, action: Action, mode: 
 /// goes into the Progressing condition. A template gets only the event, since the federation writes its conditions.
 async fn handle_create_error(
     ctx: &Context,
-    current: &Deployment,
+    current: &mut Deployment,
     set: &ReplicaSet,
     error: Error,
     mode: Mode,
@@ -189,14 +234,17 @@ async fn handle_create_error(
         return error;
     } else {
         let message = format!("Failed to create new replica set \"{}\": {error}", set.name());
-        ctx.warn(current, "ReplicaSetCreateError", &*message);
+        ctx.warn(&*current, "ReplicaSetCreateError", &*message);
         if mode == Mode::Template {
             return error;
         }
         status::with_create_error(current, message, Timestamp::now())
     };
-    if let Err(error) = ctx.update_status(&failed).await {
-        tracing::debug!(%error, "cannot record a failed ReplicaSet creation in the Deployment's status");
+    match ctx.update_status(&failed).await {
+        Ok(updated) => *current = updated,
+        Err(error) => {
+            tracing::debug!(%error, "cannot record a failed ReplicaSet creation in the Deployment's status");
+        }
     }
     error
 }

@@ -12,7 +12,7 @@ use super::{proportion, revision, status};
 use crate::int_or_percent::total;
 use crate::{annotations, pods};
 
-/// One write. A plan's actions are executed in order, up to the first failure.
+/// One write. A plan's actions are executed in order.
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     /// Create a ReplicaSet.

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::controllers::template_history::queue;
 use crate::selection;
 use crate::setup::Setup;
+use crate::steps::Steps;
 
 const WORKERS: usize = 2;
 
@@ -27,13 +28,13 @@ pub(in crate::controllers) fn register_status(setup: &mut Setup) {
 }
 
 async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Error> {
+    let mut steps = Steps::default();
     if let Some(selector) = super::selector(&deployment).filter(|_| !deployment.is_terminating()) {
         let mut current = Deployment::clone(&deployment);
-        for action in plan(&deployment, super::claim(&ctx, &deployment, &selector, Mode::Template).await?) {
-            super::execute(&ctx, &mut current, action, Mode::Template).await?;
-        }
+        let sets = super::claim(&ctx, &deployment, &selector, Mode::Template, &mut steps).await?;
+        super::execute_all(&ctx, &mut current, plan(&deployment, sets), Mode::Template, &mut steps).await?;
     }
-    Ok(Next::Wait)
+    steps.finish().map(|()| Next::Wait)
 }
 
 fn plan(deployment: &Deployment, mut old: Vec<Arc<ReplicaSet>>) -> Vec<Action> {
@@ -71,13 +72,15 @@ async fn sync_status(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<N
             it.available_replicas.unwrap_or(0),
         )
     };
+
+    let mut steps = Steps::default();
     for set in selection::owned(&ctx.caches.replica_sets_by_owner, deployment.namespace(), deployment.uid()) {
         let status = status(&deployment, &set);
         if status.is_some() && status.as_ref().map(counts) != set.status.as_ref().map(counts) {
-            ctx.update_status(&ReplicaSet { status, ..ReplicaSet::clone(&set) }).await?;
+            steps.record(ctx.update_status(&ReplicaSet { status, ..ReplicaSet::clone(&set) }).await)?;
         }
     }
-    Ok(Next::Wait)
+    steps.finish().map(|()| Next::Wait)
 }
 
 /// Counts as ready only the pods that must be of the set's revision, even if all older ones are ready. `None` while

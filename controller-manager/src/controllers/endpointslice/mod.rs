@@ -23,6 +23,7 @@ use self::plan::Action;
 use crate::caches;
 use crate::context::Context;
 use crate::setup::Setup;
+use crate::steps::Steps;
 
 const WORKERS: usize = 5;
 const MANAGER: &str = "endpointslice-controller.k8s.io";
@@ -90,10 +91,14 @@ impl Controller {
         {
             return Ok(backend::REQUEUE);
         }
+
+        let mut steps = Steps::default();
         for action in plan.actions {
-            self.execute(&service, action, trigger).await?;
+            steps.record(self.execute(&service, action, trigger).await)?;
         }
         self.report(&service, plan.events);
+        steps.finish()?;
+
         if !plan.unknown_nodes.is_empty() {
             let nodes = plan.unknown_nodes.join(", ");
             return Err(Error::Config(format!(

@@ -13,7 +13,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::metric::{Metric, MetricError, Reading, Sample, Source, milli};
-use super::scales::{RestMapper, group_version, is_unserved};
+use super::scales::{RestMapper, group_version};
+use crate::live::is_unserved;
 
 /// How long an adapter that does not respond can keep a worker from the other autoscalers.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::discovery::{self, ApiResource};
+use crate::live::is_unserved;
 
 /// How long discovery is cached for a kind that it has, and for one that it lacks.
 const HIT_TTL: Duration = Duration::from_secs(60);
@@ -125,11 +126,6 @@ impl Scale {
             (object, retries) = (newer.object, retries - 1);
         }
     }
-}
-
-/// Whether the API server has nothing at the path, for which it sends no `Status`.
-pub(super) fn is_unserved(error: &Error) -> bool {
-    matches!(error, Error::Protocol(page) if page.starts_with("404 "))
 }
 
 /// The two parts of the `apiVersion`.

@@ -24,6 +24,7 @@ use self::observed::{Observed, TRACKING_FINALIZER, is_tracked};
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, caches, controller_ref, live, pod_control, pods};
 
 pub(super) use self::observed::terminal_condition;
@@ -56,17 +57,18 @@ pub(super) fn register(setup: &mut Setup) {
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_keys(caches::subject::<Job>, ctx, sync);
 }
 
-async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
-    for _ in 1..MAX_ROUNDS {
-        if let Some(next) = round(&ctx, &key).await? {
-            return Ok(next);
+async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
+    let mut steps = Steps::default();
+    for _ in 0..MAX_ROUNDS {
+        if let Some(next) = round(&ctx, &key, &mut steps).await? {
+            return steps.finish_with(next);
         }
     }
-    Ok(round(&ctx, &key).await?.unwrap_or(Next::After(BATCH_PERIOD)))
+    steps.finish_with(Next::After(BATCH_PERIOD))
 }
 
 /// Plans and writes once. Returns `None` if another round can advance the status at once.
-async fn round(ctx: &Context, key: &Key) -> Result<Option<Next>, Error> {
+async fn round(ctx: &Context, key: &Key, steps: &mut Steps) -> Result<Option<Next>, Error> {
     let Some(job) = ctx.caches.jobs.get(key) else { return Ok(Some(Next::Wait)) };
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     if manager.is_some_and(|manager| manager != "kubernetes.io/job-controller") {
@@ -75,22 +77,27 @@ async fn round(ctx: &Context, key: &Key) -> Result<Option<Next>, Error> {
     if terminal_condition(&job).is_some() {
         return release(ctx, &ctx.caches.pods_of(&*job)).await.map(|()| Some(Next::Wait));
     }
-    let Some(owned) = claim(ctx, &job).await? else { return Ok(Some(Next::Wait)) };
+    let Some(owned) = claim(ctx, &job, steps).await? else { return Ok(Some(Next::Wait)) };
     if job.is_terminating() {
         // A terminating Job releases no pods, but foreground deletion also waits for those that it no longer
         // selects.
         let selected: HashSet<_> = owned.iter().map(|pod| pod.uid()).collect();
         let mut others = ctx.caches.pods_of(&*job);
         others.retain(|pod| !selected.contains(pod.uid()));
-        release(ctx, &others).await?;
+        steps.record(release(ctx, &others).await)?;
     }
     let Some(observed) = Observed::new(&job, owned, Timestamp::now()) else {
         return Ok(Some(Next::Wait));
     };
-    let plan = plan::plan(&observed);
+    let mut plan = plan::plan(&observed);
     if !plan.delete.is_empty() {
         live::confirm(&ctx.client, &*job).await?;
-        batch::all(plan.delete.iter().map(|pod| delete(ctx, &job, pod, plan.outcome.is_none()))).await?;
+        let deleted =
+            batch::all(plan.delete.iter().map(|pod| delete(ctx, &job, pod, plan.outcome.is_none()))).await;
+        if steps.record(deleted)?.is_none() {
+            // The status counts the pods that remain as active.
+            plan.delete.retain(|pod| ctx.caches.pods.get(&pod.key()).is_none_or(|pod| pod.is_terminating()));
+        }
     }
     let create = |at: usize| {
         let pod = observed.new_pod(plan.create[at]);
@@ -106,16 +113,15 @@ async fn round(ctx: &Context, key: &Key) -> Result<Option<Next>, Error> {
         ctx.update_status(&updated).await?;
         event(ctx, &job, &observed, &tracked, &plan);
     }
-    release(ctx, &tracked.release).await?;
-    if let Some(error) = failure {
-        return Err(error);
-    }
+    steps.record(release(ctx, &tracked.release).await)?;
+    steps.record(failure.map_or(Ok(()), Err))?;
+
     let ends = plan.outcome.is_some() && !tracked.is_finished && tracked.status.terminating == Some(0);
-    let continues = !tracked.release.is_empty() || ends && is_new;
+    let continues = !steps.has_failed() && (!tracked.release.is_empty() || ends && is_new);
     Ok((!continues).then(|| plan.wait.map_or(Next::Wait, Next::After)))
 }
 
-async fn claim(ctx: &Context, job: &Job) -> Result<Option<Vec<Arc<Pod>>>, Error> {
+async fn claim(ctx: &Context, job: &Job, steps: &mut Steps) -> Result<Option<Vec<Arc<Pod>>>, Error> {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let Some(selector) = selector.and_then(|selector| Labels::from_object(selector).ok()) else {
         return Ok(None);
@@ -123,7 +129,7 @@ async fn claim(ctx: &Context, job: &Job) -> Result<Option<Vec<Arc<Pod>>>, Error>
     pod_control::confirm_creations(ctx, job, &selector).await?;
     let mut claims = controller_ref::plan_pods(ctx, job, &selector, pods::is_active);
     claims.finalizer = Some(TRACKING_FINALIZER);
-    controller_ref::execute(ctx, job, claims).await.map(Some)
+    controller_ref::execute(ctx, job, claims, steps).await.map(Some)
 }
 
 /// A pod that is only surplus loses the finalizer first, so that it does not count as failed.

@@ -61,8 +61,10 @@ pub(super) fn track(observed: &Observed<'_>, plan: &Plan, created: usize) -> Tra
         status.conditions.get_or_insert_default().push(new_condition(target));
     }
     let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
-    let is_finished =
-        status == settled && uncounted == UncountedTerminatedPods::default() && terminating == 0;
+    let is_finished = status == settled
+        && uncounted == UncountedTerminatedPods::default()
+        && terminating == 0
+        && status.active.is_none();
     if is_finished {
         status.conditions.get_or_insert_default().push(new_condition(end));
         // A former leader's clock may have been ahead.

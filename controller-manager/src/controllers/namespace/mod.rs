@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::discovery::{self, ApiResource, Discovery};
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, caches, live};
 
 const NAME: &str = "namespace-controller";
@@ -44,7 +45,7 @@ pub(super) fn register(setup: &mut Setup) {
     setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Namespace>, ctx, sync);
 }
 
-async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
+async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
     let Some(mut namespace) = ctx.api::<Namespace>().get(&key).await?.filter(|it| it.is_terminating()) else {
         return Ok(Next::Wait);
     };
@@ -52,23 +53,26 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         return Ok(Next::Wait);
     }
+
+    let mut steps = Steps::default();
     let remaining = delete_all_content(&ctx, &namespace).await;
     let mut status = namespace.status.clone().unwrap_or_default();
     let changed = conditions::update(&mut status.conditions, &remaining, Timestamp::now());
     if changed || status.phase.as_deref() != Some("Terminating") {
         status.phase = Some("Terminating".to_owned());
-        namespace = ctx.update_status(&Namespace { status: Some(status), ..namespace }).await?;
+        let updated = Namespace { status: Some(status), ..namespace.clone() };
+        namespace = steps.record(ctx.update_status(&updated).await)?.unwrap_or(namespace);
     }
     if !remaining.is_empty() {
         let start =
             namespace.metadata.deletion_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         let age = Duration::try_from(Timestamp::now().duration_since(start)).unwrap_or_default();
-        return Ok(Next::After((age / 8).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)));
+        return steps.finish_with(Next::After((age / 8).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)));
     }
     let spec = namespace.spec.get_or_insert_default();
     spec.finalizers.get_or_insert_default().retain(|finalizer| finalizer != FINALIZER);
     live::ignore_not_found(ctx.api::<Namespace>().update_part("finalize", &namespace).await)?;
-    Ok(Next::Wait)
+    steps.finish_with(Next::Wait)
 }
 
 /// Deletes the namespace's contents and returns what remains. Upstream: `deleteAllContent`.

@@ -27,6 +27,7 @@ use crate::flags::Flags;
 use crate::object_meta::{self, CachedObject};
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::{batch, caches, live, pod_control, pods};
 
 const NAME: &str = "node-lifecycle-controller";
@@ -97,9 +98,13 @@ impl Controller {
         };
         let is_silent = self.is_silent(&node).await?;
         let now = Timestamp::now();
-        let node = if is_silent { self.mark_unknown(node, now).await? } else { node };
-        self.taint(&node, now).await?;
-        self.label(&node).await?;
+
+        let mut steps = Steps::default();
+        let marked = if is_silent { steps.record(self.mark_unknown(node.clone(), now).await)? } else { None };
+        let node = marked.unwrap_or(node);
+        steps.record(self.taint(&node, now).await)?;
+        steps.record(self.label(&node).await)?;
+
         if health::ready(&node) == Some("Unknown") {
             // The kubelet is unreachable and cannot mark its pods itself. Upstream: `MarkPodsNotReady`.
             let on_node = self.ctx.caches.pods_by_node.get(&key.name);
@@ -108,10 +113,10 @@ impl Controller {
                 && let Some(live) = self.ctx.api::<Node>().get(&key).await?
                 && health::ready(&live) == Some("Unknown")
             {
-                batch::all(ready.iter().map(|pod| self.mark_not_ready(pod, now))).await?;
+                steps.record(batch::all(ready.iter().map(|pod| self.mark_not_ready(pod, now))).await)?;
             }
         }
-        Ok(Next::Wait)
+        steps.finish().map(|()| Next::Wait)
     }
 
     /// Whether the node has missed its grace period, confirmed by a live read of its Lease and not counting outages

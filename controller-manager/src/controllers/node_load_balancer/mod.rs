@@ -19,6 +19,7 @@ use cloud::load_balancers::{addresses, external_ips, wants_address};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use rand::seq::SliceRandom;
 
 use self::candidate::Candidate;
 use self::plan::{Assignment, INGRESS, Observed};
@@ -119,6 +120,9 @@ impl Controller {
             slices: &|service| caches.slices_by_service.get(&service.to_string()),
             reserved_ports: &self.flags.load_balancer_reserved_ports,
         });
+
+        // In a fixed order, rejected writes could use up a namespace's share in every pass.
+        services.shuffle(&mut rand::rng());
         let (mut result, mut next, mut writes) = (Ok(false), Next::Wait, HashMap::<&str, usize>::new());
         for service in &services {
             let count = writes.entry(service.namespace()).or_default();

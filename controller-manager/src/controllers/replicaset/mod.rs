@@ -25,6 +25,7 @@ use crate::caches::Caches;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, controller_ref, live, pod_control, pods, selection};
 
 /// A sync mostly waits for the API server, which commits concurrent writes together.
@@ -121,7 +122,7 @@ struct Controller<O> {
 }
 
 impl<O: PodReplicator> Controller<O> {
-    async fn sync(self: Arc<Self>, owner: Arc<O>) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, owner: Arc<O>) -> Result<Next, SyncError> {
         // Validation rejects malformed selectors, and a retry would not help.
         let Ok(desired) = owner.desired() else { return Ok(Next::Wait) };
         pod_control::confirm_creations(&self.ctx, &*owner, &desired.selector).await?;
@@ -136,7 +137,8 @@ impl<O: PodReplicator> Controller<O> {
         ));
         candidates.retain(|pod| pods::is_active(pod));
         let claims = controller_ref::plan(&*owner, &desired.selector, candidates);
-        let mut active = controller_ref::execute(&self.ctx, &*owner, claims).await?;
+        let mut steps = Steps::default();
+        let mut active = controller_ref::execute(&self.ctx, &*owner, claims, &mut steps).await?;
 
         // The pods to delete are chosen from the live ones later, so the siblings are not needed yet.
         let scale = if owner.is_terminating() {
@@ -154,7 +156,7 @@ impl<O: PodReplicator> Controller<O> {
                 failure
             }
             Scale::Down(_) => match self.scale_down(&owner, &desired).await {
-                Err(error) if error.is_conflict() => return Err(error),
+                Err(error) if error.is_conflict() => return Err(error.into()),
                 result => result.err(),
             },
         };
@@ -174,7 +176,8 @@ impl<O: PodReplicator> Controller<O> {
         }
         let next =
             pods::next_available(&active, desired.min_ready_seconds, now).into_iter().chain(deferred).min();
-        failure.map_or(Ok(next.map_or(Next::Wait, Next::After)), Err)
+        steps.record(failure.map_or(Ok(()), Err))?;
+        steps.finish_with(next.map_or(Next::Wait, Next::After))
     }
 
     /// The owners that belong to the same Deployment, this one included.

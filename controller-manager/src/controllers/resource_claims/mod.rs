@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::{caches, live, pods, selection};
 
 const WORKERS: usize = 4;
@@ -80,6 +81,8 @@ async fn sync_pod(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
         .rev()
         .filter_map(|claim| Some((plan::generated_for(claim, &pod)?, claim.name())))
         .collect();
+
+    let mut steps = Steps::default();
     for (entry, named) in pods::claim_names(&pod) {
         let is_usable = |claim: &ResourceClaim| {
             entry.resource_claim_template_name.is_none() || plan::is_owned_by(claim, &pod)
@@ -88,11 +91,13 @@ async fn sync_pod(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
             named.flatten().and_then(|name| ctx.caches.resource_claims.get(&Key::new(pod.namespace(), name)));
         if let Some(claim) = claim.filter(|claim| is_usable(claim)) {
             if let Some(reserved) = plan::reserve(&claim, &pod) {
-                ctx.update_status(&reserved).await?;
+                steps.record(ctx.update_status(&reserved).await)?;
             }
         } else if let Some(template) =
             entry.resource_claim_template_name.as_ref().filter(|_| named != Some(None))
-            && let Some(name) = generate(&ctx, &pod, entry, template, named.flatten(), &generated).await?
+            && let Some(name) = steps
+                .record(generate(&ctx, &pod, entry, template, named.flatten(), &generated).await)?
+                .flatten()
         {
             statuses.push(json!({"name": entry.name, "resourceClaimName": name}));
         }
@@ -101,7 +106,7 @@ async fn sync_pod(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
         let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"resourceClaimStatuses": statuses}});
         ctx.caches.pods.observe_owned(live::patch(&ctx.client, &key, "status", &patch).await?);
     }
-    Ok(Next::Wait)
+    steps.finish().map(|()| Next::Wait)
 }
 
 /// Finds or creates the claim of an entry, and returns its name unless the pod's status is to stay as it is.

@@ -1,11 +1,15 @@
 //! The owner references that implement `persistentVolumeClaimRetentionPolicy`. Upstream:
 //! `updateClaimOwnerRefForSetAndPod`.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use client::Object;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
+use super::{identity, plan};
 use crate::pods::Pod;
 
 /// Whether the claim is owned by a deleted object of `owner`'s name, and so awaits garbage collection.
@@ -16,7 +20,7 @@ fn is_stale(claim: &PersistentVolumeClaim, owner: &OwnerReference) -> bool {
     references(claim).iter().any(|reference| names(reference) && reference.uid != owner.uid)
 }
 
-fn references(claim: &PersistentVolumeClaim) -> &[OwnerReference] {
+pub(super) fn references(claim: &PersistentVolumeClaim) -> &[OwnerReference] {
     claim.metadata.owner_references.as_deref().unwrap_or_default()
 }
 
@@ -63,10 +67,75 @@ pub(super) fn owners(
     (owners != references(claim)).then_some(owners)
 }
 
+/// Those of `claims` that the set or one of its `pods` owns against the policy, without these owners. A claim need not
+/// have a pod: it may be scaled away, or its pod may be rejected.
+pub(super) fn retained<'a>(
+    set: &StatefulSet,
+    pods: &[Arc<Pod>],
+    claims: impl Iterator<Item = &'a Arc<PersistentVolumeClaim>>,
+) -> Vec<PersistentVolumeClaim> {
+    let (when_scaled, when_deleted) = deletes(set);
+    let is_condemned =
+        |pod: &Pod| identity::ordinal(set, pod).is_some_and(|ordinal| !plan::range(set).contains(&ordinal));
+    let mut withdrawn: HashSet<_> =
+        pods.iter().filter(|pod| !(when_scaled && is_condemned(pod))).map(|pod| pod.uid()).collect();
+    withdrawn.extend((!when_deleted).then(|| set.uid()));
+
+    // The pods also own the claims of their ephemeral volumes.
+    let templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let prefixes: HashSet<_> =
+        templates.map(|template| format!("{}-{}", template.name(), set.name())).collect();
+    let retain = |claim: &Arc<PersistentVolumeClaim>| {
+        let (prefix, ordinal) = claim.name().rsplit_once('-')?;
+        let is_from_template = prefixes.contains(prefix) && ordinal.parse::<u32>().is_ok();
+        let is_withdrawn = |owner: &OwnerReference| withdrawn.contains(owner.uid.as_str());
+        if !is_from_template || !references(claim).iter().any(is_withdrawn) {
+            return None;
+        }
+
+        let mut claim = PersistentVolumeClaim::clone(claim);
+        claim.metadata.owner_references.as_mut()?.retain(|owner| !is_withdrawn(owner));
+        Some(claim)
+    };
+    claims.filter_map(retain).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn only_the_owners_that_the_policy_forbids_are_withdrawn() {
+        use crate::tests::fixtures::parse;
+
+        let pods =
+            ["s-0", "s-1"].map(|name| Arc::new(parse(&json!({"metadata": {"name": name, "uid": name}}))));
+        for (policy, name, owner, is_withdrawn) in [
+            ("Retain", "data-s-7", "s", true),
+            ("Retain", "data-s-1", "s-1", true),
+            ("Retain", "data-s-0", "operator", false),
+            ("Retain", "s-0-scratch", "s-0", false),
+            ("Retain", "other-s-0", "s", false),
+            ("Delete", "data-s-0", "s-0", true),
+            ("Delete", "data-s-1", "s-1", false),
+            ("Delete", "data-s-7", "s", false),
+        ] {
+            let set = parse(&json!({"metadata": {"name": "s", "uid": "s"}, "spec": {
+                "replicas": 1,
+                "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+                "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy, "whenDeleted": policy},
+            }}));
+            let claim =
+                Arc::new(parse(&json!({"metadata": {"name": name, "ownerReferences": [{"uid": owner}]}})));
+            let updated = retained(&set, &pods, [claim].iter());
+            assert_eq!(
+                updated.first().map(references),
+                is_withdrawn.then_some(&[][..]),
+                "{policy} {name} {owner}"
+            );
+        }
+    }
 
     #[test]
     fn claim_owners_match_the_retention_policy() {

@@ -6,6 +6,7 @@
 mod claims;
 mod identity;
 mod plan;
+mod retention;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use client::{Change, Error, EventType, Next, Object, reference};
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{self, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use self::plan::{Action, Observed};
@@ -23,6 +24,7 @@ use crate::context::Context;
 use crate::object_meta::CachedObject;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError, is_transient};
 use crate::{batch, controller_ref, history, live, pod_control, pods};
 
 const NAME: &str = "statefulset-controller";
@@ -37,6 +39,7 @@ pub(super) fn register(setup: &mut Setup) {
         }
     });
     history::watch::<StatefulSet>(setup, &queue);
+    retention::watch(setup, &queue);
     let ctx = setup.context(NAME);
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
     super::template_history::register_stateful_sets(setup, NAME, HASH_LABEL);
@@ -46,16 +49,23 @@ fn by_ordinal(set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i32, Arc<Pod>>
     pods.into_iter().filter_map(|pod| Some((identity::ordinal(set, &pod)?, pod))).collect()
 }
 
-async fn sync(ctx: Arc<Context>, set: Arc<StatefulSet>) -> Result<Next, Error> {
+async fn sync(ctx: Arc<Context>, set: Arc<StatefulSet>) -> Result<Next, SyncError> {
     let Some(spec) = set.spec.as_ref() else { return Ok(Next::Wait) };
     let Ok(selector) = Labels::from_object(&spec.selector) else { return Ok(Next::Wait) };
+
+    let mut steps = Steps::default();
+    let mut is_policy_applied = steps.record(retention::withdraw(&ctx, &set).await)?.is_some();
+    let claims =
+        controller_ref::plan_pods(&ctx, &*set, &selector, |pod| identity::ordinal(&set, pod).is_some());
+    let pods = by_ordinal(&set, controller_ref::execute(&ctx, &*set, claims, &mut steps).await?);
+
     let mut collisions = set.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
-    let known = history::claim(&ctx, &*set, &selector).await?;
+    let known = history::claim(&ctx, &*set, &selector, &mut steps).await?;
     let (history, update) = loop {
         let mut history = history::plan(&*set, &spec.template, Some(collisions), HASH_LABEL, known.clone());
         // A new revision would hold up a foreground deletion.
         history.is_changed &= !set.is_terminating();
-        match history::write(&ctx, &history).await? {
+        match history::write(&ctx, &*set, &history, &mut steps).await? {
             Some(update) => break (history, update),
             None => collisions = history::next_collision_count(collisions)?,
         }
@@ -64,30 +74,37 @@ async fn sync(ctx: Arc<Context>, set: Arc<StatefulSet>) -> Result<Next, Error> {
     let current = history.old.iter().find(|revision| Some(revision.name()) == named);
     let current = current.map_or(&update, |revision| revision);
 
-    let claims =
-        controller_ref::plan_pods(&ctx, &*set, &selector, |pod| identity::ordinal(&set, pod).is_some());
-    let pods = by_ordinal(&set, controller_ref::execute(&ctx, &*set, claims).await?);
     let observed = Observed { set: &set, current, update: &update, pods, now: Timestamp::now() };
     let result = step(&ctx, &observed, &selector).await;
-    let status = plan::status(&observed, collisions);
+    // A terminating set's claims may just have been orphaned; owning them again would have them collected.
+    if !set.is_terminating() {
+        for (ordinal, pod) in &observed.pods {
+            is_policy_applied &= steps.record(retention::apply(&ctx, &set, *ordinal, pod).await)?.is_some();
+        }
+    }
+
+    let mut status = plan::status(&observed, collisions);
+    if !is_policy_applied {
+        status.observed_generation = set.status.as_ref().and_then(|status| status.observed_generation);
+    }
     if set.status.as_ref() != Some(&status) {
         let updated = StatefulSet { status: Some(status), ..StatefulSet::clone(&set) };
-        ctx.update_status(&updated).await?;
+        steps.record(ctx.update_status(&updated).await)?;
     }
-    result?;
+    steps.record(result)?;
     if set.is_terminating() {
-        // Its claims may just have been orphaned; owning them again would have them collected.
-        return Ok(Next::Wait);
+        return steps.finish_with(Next::Wait);
     }
-    update_claim_owners(&ctx, &observed).await?;
+
     let used: HashSet<_> =
         observed.pods.values().map(|pod| identity::revision(pod)).chain([current.name()]).collect();
     let is_used = |revision: &ControllerRevision| used.contains(revision.name());
     let surplus = history::surplus(&history.old, spec.revision_history_limit, is_used);
-    history::prune(&ctx, &*set, surplus).await?;
+    steps.record(history::prune(&ctx, &*set, surplus).await)?;
+
     let wait =
         pods::next_available(observed.pods.values(), spec.min_ready_seconds.unwrap_or(0), observed.now);
-    Ok(wait.map_or(Next::Wait, Next::After))
+    steps.finish_with(wait.map_or(Next::Wait, Next::After))
 }
 
 /// Executes the next plan. One that deletes is made again from the live pods.
@@ -97,10 +114,21 @@ async fn step(ctx: &Context, observed: &Observed<'_>, selector: &Labels) -> Resu
         let pods = by_ordinal(observed.set, live::dependents_of(&ctx.client, observed.set, selector).await?);
         actions = plan::plan(&Observed { pods, ..*observed });
     }
-    for action in actions {
-        execute(ctx, observed, action).await?;
+
+    let (creations, others): (Vec<_>, Vec<_>) =
+        actions.into_iter().partition(|action| matches!(action, Action::Create(_)));
+    let create = |at: usize| execute(ctx, observed, creations[at].clone());
+    let (_, failure) = batch::slow_start(creations.len(), &observed.set.spec, create).await;
+    let mut steps = Steps::default();
+    let can_create = steps.record(failure.map_or(Ok(()), Err))?.is_some();
+
+    for action in others {
+        // A rollout takes no pod down whose replacement may be rejected too.
+        if can_create || !matches!(&action, Action::Delete(pod) if observed.is_serving(pod)) {
+            steps.record(execute(ctx, observed, action).await)?;
+        }
     }
-    Ok(())
+    steps.finish()
 }
 
 async fn execute(ctx: &Context, observed: &Observed<'_>, action: Action) -> Result<(), Error> {
@@ -131,6 +159,10 @@ async fn execute(ctx: &Context, observed: &Observed<'_>, action: Action) -> Resu
                 result => result,
             };
             event(ctx, "Create", set, pod.name(), result.as_ref().err());
+            if result.as_ref().is_err_and(|error| !is_transient(error)) {
+                // The claims exist, and may never get a pod.
+                retention::apply(ctx, set, ordinal, &Pod::from(&pod)).await?;
+            }
             result?;
         }
         Action::Claims(ordinal, pod) => create_claims(ctx, set, ordinal, pod.name()).await?,
@@ -140,13 +172,7 @@ async fn execute(ctx: &Context, observed: &Observed<'_>, action: Action) -> Resu
             result?;
         }
         Action::Delete(pod) => {
-            // Whether a claim goes with its pod can be recorded only while the pod exists.
-            let claims = identity::ordinal(set, &pod).map(|ordinal| identity::claims(set, ordinal));
-            for (_, claim) in claims.unwrap_or_default() {
-                if let Some(claim) = ctx.api::<PersistentVolumeClaim>().get(&claim).await? {
-                    update_claim_owner(ctx, observed, &pod, &claim).await?;
-                }
-            }
+            retention::before_deletion(ctx, set, &pod).await?;
             let result = ctx.delete(&*pod).await;
             event(ctx, "Delete", set, pod.name(), result.as_ref().err());
             result?;
@@ -165,10 +191,11 @@ async fn update_identity(ctx: &Context, set: &StatefulSet, ordinal: i32, pod: &P
 }
 
 async fn create_claims(ctx: &Context, set: &StatefulSet, ordinal: i32, pod: &str) -> Result<(), Error> {
+    let mut steps = Steps::default();
     for (template, key) in identity::claims(set, ordinal) {
         if let Some(known) = ctx.caches.claims.get(&key) {
             if known.is_terminating() {
-                return Err(Error::Config(format!("pvc {} is being deleted", key.name)));
+                steps.record::<()>(Err(Error::Config(format!("pvc {} is being deleted", key.name))))?;
             }
             continue;
         }
@@ -185,38 +212,11 @@ async fn create_claims(ctx: &Context, set: &StatefulSet, ordinal: i32, pod: &str
                     "Create Claim {name} for Pod {pod} in StatefulSet {set_name} failed error: {error}"
                 );
                 ctx.warn(set, "FailedCreate", message);
-                return Err(error);
+                steps.record::<()>(Err(error))?;
             }
         }
     }
-    Ok(())
-}
-
-/// Gives the claims of all pods the owners that the retention policy asks for.
-async fn update_claim_owners(ctx: &Context, observed: &Observed<'_>) -> Result<(), Error> {
-    for (ordinal, pod) in &observed.pods {
-        for (_, claim) in identity::claims(observed.set, *ordinal) {
-            let Some(known) = ctx.caches.claims.get(&claim) else { continue };
-            update_claim_owner(ctx, observed, pod, &known).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn update_claim_owner(
-    ctx: &Context,
-    observed: &Observed<'_>,
-    pod: &Pod,
-    claim: &PersistentVolumeClaim,
-) -> Result<(), Error> {
-    let in_range =
-        identity::ordinal(observed.set, pod).is_none_or(|ordinal| observed.range().contains(&ordinal));
-    let Some(owners) = claims::owners(observed.set, pod, in_range, claim) else { return Ok(()) };
-    // An owner reference is a deferred delete.
-    live::confirm(&ctx.client, observed.set).await?;
-    let mut updated = claim.clone();
-    updated.metadata.owner_references = Some(owners);
-    ctx.update(&updated).await.map(drop)
+    steps.finish()
 }
 
 fn event(ctx: &Context, verb: &str, set: &StatefulSet, pod: &str, error: Option<&Error>) {

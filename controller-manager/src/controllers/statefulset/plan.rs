@@ -17,8 +17,8 @@ use crate::{batch, history, pods};
 /// Pods and claims that one plan creates, but at least one pod. Their events bring the next sync.
 const MAX_CREATES: usize = 500;
 
-/// One write. A plan's actions are executed in order, up to the first failure.
-#[derive(Debug)]
+/// One write. A rejected action does not stop the others of its plan.
+#[derive(Clone, Debug)]
 pub(super) enum Action {
     /// Create the pod with this ordinal, its claims first.
     Create(i32),
@@ -42,10 +42,16 @@ pub(super) struct Observed<'a> {
     pub(super) now: Timestamp,
 }
 
+/// The ordinals that should have a pod.
+pub(super) fn range(set: &StatefulSet) -> std::ops::Range<i32> {
+    let spec = set.spec.as_ref();
+    let start = spec.and_then(|spec| spec.ordinals.as_ref()?.start).unwrap_or(0);
+    start..start.saturating_add(spec.and_then(|spec| spec.replicas).unwrap_or(1))
+}
+
 impl Observed<'_> {
     fn start(&self) -> i32 {
-        let ordinals = self.set.spec.as_ref().and_then(|spec| spec.ordinals.as_ref());
-        ordinals.and_then(|ordinals| ordinals.start).unwrap_or(0)
+        self.range().start
     }
 
     fn replicas(&self) -> i32 {
@@ -53,7 +59,7 @@ impl Observed<'_> {
     }
 
     pub(super) fn range(&self) -> std::ops::Range<i32> {
-        self.start()..self.start().saturating_add(self.replicas())
+        range(self.set)
     }
 
     fn is_ordered(&self) -> bool {
@@ -65,7 +71,13 @@ impl Observed<'_> {
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
-        pods::is_available(pod, self.min_ready_seconds(), self.now)
+        pods::phase(pod) == "Running" && pods::is_available(pod, self.min_ready_seconds(), self.now)
+    }
+
+    /// Whether the pod is available, and not to be scaled away.
+    pub(super) fn is_serving(&self, pod: &Pod) -> bool {
+        self.is_available(pod)
+            && identity::ordinal(self.set, pod).is_some_and(|ordinal| self.range().contains(&ordinal))
     }
 
     fn is_rolling_update(&self) -> bool {
@@ -108,6 +120,7 @@ pub(super) fn plan(observed: &Observed<'_>) -> Vec<Action> {
     if create_replicas(observed, &mut actions).is_some()
         && delete_condemned(observed, &mut actions).is_some()
         && observed.is_rolling_update()
+        && history::is_stored(observed.update)
     {
         rolling_update(observed, &mut actions);
     }
@@ -246,7 +259,7 @@ mod tests {
         fn round(&mut self, update: &str, broken: &str) -> String {
             let revision = |name: &str| {
                 serde_json::from_value::<ControllerRevision>(
-                    json!({"metadata": {"name": name}, "revision": 1}),
+                    json!({"metadata": {"name": name, "uid": name}, "revision": 1}),
                 )
                 .unwrap()
             };
@@ -359,6 +372,17 @@ mod tests {
                 json!([it.current_revision, it.current_replicas, it.updated_replicas, it.ready_replicas]);
             assert_eq!(found, expected);
         }
+    }
+
+    #[test]
+    fn a_failed_pod_that_is_still_marked_ready_is_not_available() {
+        let pod = json!({"metadata": {}, "status": {"phase": "Failed", "conditions": [{"type": "Ready", "status": "True"}]}});
+        let pods = [(0, Arc::new(serde_json::from_value(pod).unwrap()))].into();
+        let set = &Fixture::new(json!({})).set;
+        let current = &ControllerRevision::default();
+
+        let status = status(&Observed { set, current, update: current, pods, now: Timestamp::UNIX_EPOCH }, 0);
+        assert_eq!((status.ready_replicas, status.available_replicas), (None, Some(0)));
     }
 
     mod recorded {

@@ -112,6 +112,13 @@ pub(super) async fn writes_with_hanging(
         .await
 }
 
+/// The writes of a controller in a minute, if it may not make those whose line and body have all words of `rejected`.
+/// Such a write is logged as `REJECTED`.
+pub(super) async fn writes_rejecting(controller: &str, rejected: &'static str, objects: &[Value]) -> String {
+    run(Server { rejected: Some(rejected), ..Server::default() }, None, controller, &[], 60, objects, objects)
+        .await
+}
+
 /// Runs a controller as [`writes`] does, but the response to its first creation of a pod is lost.
 pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value], live: &[Value]) -> String {
     let server = Server { loses_response: Mutex::new(true), ..Server::default() };
@@ -146,7 +153,7 @@ pub(super) async fn start_controller(
         move |log: Arc<Server>, pod: Arc<crate::pods::Pod>| {
             sync(pod.name());
             log.writes.lock().push(format!("SYNCED {}", pod.key()));
-            ready(Ok(client::Next::Wait))
+            ready(Ok::<_, Error>(client::Next::Wait))
         },
     );
     setup.start(|| {}).await;
@@ -169,6 +176,8 @@ struct Server {
     outage: Option<(Range<Instant>, bool)>,
     /// A resource whose writes get no response.
     hanging: Option<&'static str>,
+    /// The words by which a write is forbidden.
+    rejected: Option<&'static str>,
     /// Until when writes fail, and how.
     read_only: Option<(Instant, WriteError)>,
     /// Whether the next creation of a pod gets no response.
@@ -206,18 +215,34 @@ impl Server {
         found.ok_or_else(|| failure(404, "NotFound", target))
     }
 
+    fn admit(&self, verb: &str, target: &Target, body: &dyn std::fmt::Display) -> Result<(), Error> {
+        let Some(rejected) = self.rejected.filter(|_| target.resource != "events") else { return Ok(()) };
+        let line = format!("{verb} {}/{}/{} {body}", target.resource, target.name, target.subresource);
+        if rejected.split(' ').all(|word| line.contains(word)) {
+            self.writes.lock().push("REJECTED".to_owned());
+            return Err(failure(403, "Forbidden", target));
+        }
+        Ok(())
+    }
+
     fn record(&self, target: &Target, write: Write) -> Result<Raw, Error> {
         if let Some((_, error)) = self.read_only.filter(|(end, _)| Instant::now() < *end) {
             return Err(error());
         }
         let (verb, body, guard): (_, Value, _) = match write {
             Write::Create(body) => {
+                self.admit("CREATE", target, &String::from_utf8_lossy(&body))?;
                 let event =
                     (target.resource == "events").then(|| serde_json::from_slice::<Value>(&body).unwrap());
                 let about = event.map(|it| format!(" {} {}", it["reason"], it["involvedObject"]["name"]));
                 self.writes.lock().push(format!("CREATE {}{}", target.resource, about.unwrap_or_default()));
                 if target.resource == "pods" && std::mem::take(&mut *self.loses_response.lock()) {
                     return Err(Error::Unreachable(String::new()));
+                }
+                if target.resource == "controllerrevisions" {
+                    let mut revision: Value = serde_json::from_slice(&body).unwrap();
+                    revision["metadata"]["uid"] = json!("revision");
+                    return Ok(raw(revision));
                 }
                 return Ok(body);
             }
@@ -226,6 +251,7 @@ impl Server {
             }
             Write::Delete(request) => ("DELETE", json!(request.options), "preconditions"),
         };
+        self.admit(verb, target, &body)?;
         let stored = self.find(target)?;
         let holds = |field: &str| body[guard][field] == stored["metadata"][field];
         // A write without a UID is rejected too, so that the test that expects it fails.

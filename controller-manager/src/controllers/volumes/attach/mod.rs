@@ -30,6 +30,7 @@ use crate::caches::{self, Caches};
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
+use crate::steps::{Steps, SyncError};
 use crate::{batch, live, nodes, pods};
 
 const NAME: &str = "persistentvolume-attach-detach-controller";
@@ -135,7 +136,7 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>, name: String) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, name: String) -> Result<Next, SyncError> {
         let name = name.as_str();
         let state = self.state.lock().get(name).cloned().unwrap_or_default();
         let overdue = state
@@ -161,11 +162,14 @@ impl Controller {
             node = self.ctx.api::<Node>().get(&key).await?.map(Arc::new);
         }
         let plan = plan::plan(&Observed { node: node.as_deref(), ..base }, &desired);
+
         // The kubelet mounts only what is reported, so the report goes before the detach.
+        let mut steps = Steps::default();
         if let Some(node) = &node {
-            self.report(node, &plan).await?;
+            steps.record(self.report(node, &plan).await)?;
         }
-        for attachment in &plan.detach {
+        let detach = if steps.has_failed() { &[][..] } else { &plan.detach };
+        for attachment in detach {
             if overdue.contains(attachment.name()) {
                 warn!(
                     node = name,
@@ -173,8 +177,9 @@ impl Controller {
                     "force-detaching a volume that the node did not unmount in time"
                 );
             }
-            self.ctx.delete(&**attachment).await?;
-            if let Some(reason) = plan.forced.get(attachment.name()) {
+            if steps.record(self.ctx.delete(&**attachment).await)?.is_some()
+                && let Some(reason) = plan.forced.get(attachment.name())
+            {
                 stats::FORCED_DETACHES.with_label_values(&[*reason]).inc();
             }
         }
@@ -183,11 +188,19 @@ impl Controller {
             warnings.extend(failure.iter().flat_map(|message| to_pods(volume, message)));
         }
         let attached = self.attach(name, &plan.attach, &mut warnings).await;
-        self.save_state(name, &state, &plan.mounted, warnings);
-        attached?;
+        // A forced detach that was rejected stays overdue.
+        let mut mounted = plan.mounted.clone();
+        mounted.extend(plan.forced.keys().filter(|_| steps.has_failed()).cloned());
+        self.save_state(name, &state, &mounted, warnings);
+        steps.record(attached)?;
+
         let waits = !(plan.attach.is_empty() && plan.pending.is_empty() && plan.mounted.is_empty());
         // No event may follow a stale cache: a relist skips a pod that came and went.
-        Ok(if waits || proposed > plan.detach.len() { Next::After(RECHECK_DELAY) } else { Next::Wait })
+        steps.finish_with(if waits || proposed > plan.detach.len() {
+            Next::After(RECHECK_DELAY)
+        } else {
+            Next::Wait
+        })
     }
 
     /// Fails with a conflict if the kubelet has reported since the node was read.
