@@ -3,7 +3,7 @@
 //!
 //! Reads Services, Endpoints and our own slices.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use super::endpointslice::backend::{self, MANAGED_BY, SERVICE_NAME};
 use crate::context::Context;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
+use crate::steps::Steps;
 use crate::{annotations, batch, caches};
 
 const NAME: &str = "endpointslice-mirroring-controller";
@@ -24,6 +25,8 @@ const WORKERS: usize = 2;
 const MAX_SUBSET_ADDRESSES: usize = 1_000;
 /// Slices for one Endpoints object; fewer if it has large labels and annotations, which each repeats.
 const MAX_SLICES: usize = 1_000;
+/// Subsets are not merged into a slice with more ports than this.
+const MAX_MERGED_PORTS: usize = 100;
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotations that are about the Endpoints object itself.
@@ -59,33 +62,50 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
     {
         return Ok(backend::REQUEUE);
     }
+
+    let mut steps = Steps::default();
     for (old, new) in pairs {
-        match (old, new) {
-            (Some(old), None) => ctx.api().delete_cached(&caches.endpoint_slices, &old).await?,
-            (Some(old), Some(new)) if is_same(&old, &new) => {}
+        let written = match (old, new) {
+            (Some(old), None) => ctx.api().delete_cached(&caches.endpoint_slices, &old).await,
+            (Some(old), Some(new)) if is_same(&old, &new) => continue,
             (Some(old), Some(new)) => {
                 let mut metadata = old.metadata.clone();
                 (metadata.labels, metadata.annotations) = (new.metadata.labels, new.metadata.annotations);
                 metadata.owner_references = new.metadata.owner_references;
-                ctx.update(&EndpointSlice { metadata, ..new }).await?;
+                ctx.update(&EndpointSlice { metadata, ..new }).await.map(drop)
             }
-            (None, Some(new)) => ctx.create_unless_terminating(&new).await?,
-            (None, None) => {}
-        }
+            (None, Some(new)) => ctx.create_unless_terminating(&new).await,
+            (None, None) => continue,
+        };
+        steps.record(written)?;
     }
-    Ok(Next::Wait)
+    steps.finish().map(|()| Next::Wait)
 }
 
 /// Pairs each existing slice with its desired state, if any, followed by the slices to create. A slice's address
-/// type is immutable.
+/// type is immutable. A slice keeps its ports if it can, so that a rejected write loses no other slice's endpoints.
 fn pair(
     present: Vec<Arc<EndpointSlice>>,
     desired: Vec<EndpointSlice>,
 ) -> Vec<(Option<Arc<EndpointSlice>>, Option<EndpointSlice>)> {
-    let (mut v4, mut v6): (VecDeque<_>, VecDeque<_>) =
-        desired.into_iter().partition(|new| new.address_type == "IPv4");
+    let key = |slice: &EndpointSlice| (slice.address_type.clone(), api::decode::to_vec(&slice.ports));
+    let mut by_ports = BTreeMap::<_, VecDeque<_>>::new();
+    for new in desired {
+        by_ports.entry(key(&new)).or_default().push_back(new);
+    }
+
     let mut pairs = Vec::new();
+    let mut unmatched = Vec::new();
     for old in present {
+        match by_ports.get_mut(&key(&old)).and_then(VecDeque::pop_front) {
+            Some(new) => pairs.push((Some(old), Some(new))),
+            None => unmatched.push(old),
+        }
+    }
+
+    let (mut v4, mut v6): (VecDeque<_>, VecDeque<_>) =
+        by_ports.into_values().flatten().partition(|new| new.address_type == "IPv4");
+    for old in unmatched {
         let new = match old.address_type.as_str() {
             "IPv4" => v4.pop_front(),
             "IPv6" => v6.pop_front(),
@@ -118,7 +138,51 @@ fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     !skips && !elects && !has_selector && !endpoints.is_terminating()
 }
 
-/// The desired slices: one per subset and address family. Stops once they exceed [`max_slices`].
+/// A port's name, number, protocol and application protocol.
+type Port<'a> = (&'a str, i32, &'a str, Option<&'a str>);
+/// Endpoints by their address and the UID of their target.
+type Addresses<'a> = BTreeMap<(IpAddr, Option<&'a str>), Endpoint>;
+
+/// Merges the subsets that have the same ports, and then those that have the same addresses. Upstream's
+/// `RepackSubsets` also splits subsets by port, which can square their size.
+fn repack(endpoints: &Endpoints) -> Vec<(Vec<Port<'_>>, Addresses<'_>)> {
+    let mut by_ports = BTreeMap::<Vec<Port<'_>>, Addresses<'_>>::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        let mut ports = Vec::from_iter(subset.ports.iter().flatten().map(|port| {
+            let name = port.name.as_deref().unwrap_or_default();
+            (name, port.port, port.protocol.as_deref().unwrap_or("TCP"), port.app_protocol.as_deref())
+        }));
+        ports.sort_unstable();
+
+        let addresses = by_ports.entry(ports).or_default();
+        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+        let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        for (address, is_ready) in ready.chain(others).take(MAX_SUBSET_ADDRESSES) {
+            let Some((ip, endpoint)) = endpoint(address, is_ready) else { continue };
+            let key = (ip, address.target_ref.as_ref().and_then(|target| target.uid.as_deref()));
+            // An address that is listed both ways is not ready.
+            if !is_ready || !addresses.contains_key(&key) {
+                addresses.insert(key, endpoint);
+            }
+        }
+    }
+
+    let mut subsets = Vec::from_iter(by_ports);
+    subsets.sort_by(|a, b| a.1.keys().cmp(b.1.keys()));
+    subsets.dedup_by(|(ports, addresses), (kept_ports, kept_addresses)| {
+        // The names of a slice's ports must be unique.
+        let merges = addresses == kept_addresses
+            && ports.len() + kept_ports.len() <= MAX_MERGED_PORTS
+            && ports.iter().all(|(name, ..)| kept_ports.iter().all(|(kept, ..)| kept != name));
+        if merges {
+            kept_ports.append(ports);
+        }
+        merges
+    });
+    subsets
+}
+
+/// The desired slices, for each repacked subset and address family. Stops once they exceed [`max_slices`].
 fn plan(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.to_owned(), endpoints.name().to_owned());
@@ -126,30 +190,22 @@ fn plan(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|name, _| !NOT_COPIED.contains(&name.as_str()));
     let (mut slices, limit) = (Vec::new(), max_slices(endpoints));
-    for subset in endpoints.subsets.iter().flatten() {
+    for (ports, addresses) in repack(endpoints) {
         if slices.len() > limit {
             break;
         }
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
-        let all: Vec<_> = ready
-            .chain(others)
-            .filter_map(|(address, ready)| endpoint(address, ready))
-            .take(MAX_SUBSET_ADDRESSES)
-            .collect();
-        let ports = subset.ports.iter().flatten().map(|port| EndpointPort {
-            name: Some(port.name.clone().unwrap_or_default()),
-            port: Some(port.port),
-            protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
-            app_protocol: port.app_protocol.clone(),
+        let ports = ports.into_iter().map(|(name, port, protocol, app_protocol)| EndpointPort {
+            name: Some(name.to_owned()),
+            port: Some(port),
+            protocol: Some(protocol.to_owned()),
+            app_protocol: app_protocol.map(str::to_owned),
         });
         let ports: Vec<_> = ports.collect();
-        for (family, is_v4) in [("IPv4", true), ("IPv6", false)] {
-            let of_family = all.iter().filter(|(address, _)| address.is_ipv4() == is_v4);
-            let endpoints_of_family: Vec<_> = of_family.map(|(_, endpoint)| endpoint.clone()).collect();
-            if endpoints_of_family.is_empty() {
-                continue;
-            }
+
+        let (v4, v6): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|((ip, _), _)| ip.is_ipv4());
+        let v4 = v4.chunks(MAX_SUBSET_ADDRESSES).map(|chunk| ("IPv4", chunk));
+        let v6 = v6.chunks(MAX_SUBSET_ADDRESSES).map(|chunk| ("IPv6", chunk));
+        for (family, chunk) in v4.chain(v6) {
             slices.push(EndpointSlice {
                 metadata: ObjectMeta {
                     generate_name: Some(format!("{}-", endpoints.name())),
@@ -160,7 +216,7 @@ fn plan(endpoints: &Endpoints) -> Vec<EndpointSlice> {
                     ..Default::default()
                 },
                 address_type: family.to_owned(),
-                endpoints: Some(endpoints_of_family),
+                endpoints: Some(chunk.iter().map(|(_, endpoint)| endpoint.clone()).collect()),
                 ports: Some(ports.clone()),
             });
         }
@@ -185,6 +241,29 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Option<(IpAddr, Endpoint)
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn subsets_with_the_same_addresses_or_ports_share_a_slice() {
+        let subset = |ip: &str, name: &str, port: i32| json!({"addresses": [{"ip": ip}], "ports": [{"name": name, "port": port}]});
+        // The numbers of endpoints and of ports in each slice.
+        for (second, expected) in [
+            (subset("10.0.0.1", "b", 90), &[(1, 2)][..]),
+            (subset("10.0.0.2", "a", 80), &[(2, 1)]),
+            (subset("10.0.0.1", "a", 80), &[(1, 1)]),
+            (subset("10.0.0.2", "b", 90), &[(1, 1), (1, 1)]),
+            (subset("10.0.0.1", "a", 90), &[(1, 1), (1, 1)]),
+        ] {
+            let endpoints = json!({"subsets": [subset("10.0.0.1", "a", 80), second]});
+            let slices = plan(&serde_json::from_value(endpoints).unwrap());
+            let size = |slice: &EndpointSlice| {
+                (slice.endpoints.as_ref().unwrap().len(), slice.ports.as_ref().unwrap().len())
+            };
+            assert_eq!(Vec::from_iter(slices.iter().map(size)), expected, "{second}");
+
+            let present = slices.iter().rev().cloned().map(Arc::new).collect();
+            assert!(pair(present, slices).iter().all(|(old, new)| old.as_deref() == new.as_ref()));
+        }
+    }
 
     #[test]
     fn each_family_of_a_subset_gets_a_slice() {
