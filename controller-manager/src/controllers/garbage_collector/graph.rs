@@ -116,6 +116,8 @@ impl Item {
 pub(super) struct Graph {
     items: HashMap<Arc<str>, Arc<Item>>,
     dependents: HashMap<String, BTreeSet<Arc<str>>>,
+    /// Owners whose deletion a watch reported, while they have dependents. Upstream: `absentOwnerCache`.
+    deleted: HashMap<Arc<str>, Item>,
 }
 
 impl Graph {
@@ -145,6 +147,11 @@ impl Graph {
         for owner in item.owners.iter() {
             self.dependents.entry(owner.uid.clone()).or_default().insert(item.uid.clone());
         }
+        self.deleted.remove(&item.uid);
+        if let Some(before) = &before {
+            self.prune_deleted(&before.owners);
+        }
+
         let mut to_enqueue = Vec::new();
         let owners = before.iter().flat_map(|before| before.owners.iter()).chain(item.owners.iter());
         // An owner in foreground deletion may no longer be blocked by this object.
@@ -175,12 +182,30 @@ impl Graph {
         uids
     }
 
-    /// Removes a deleted object.
+    /// Removes an object that a watch reported as deleted. Once its CRD is gone too, no read can confirm that.
+    pub(super) fn record_deletion(&mut self, item: Item) -> Vec<String> {
+        let to_enqueue = self.remove(&item.uid);
+        if self.count_dependents(&item.uid) > 0 {
+            self.deleted.insert(item.uid.clone(), item);
+        }
+        to_enqueue
+    }
+
+    /// Whether a watch reported the deletion of the owner that `reference` names.
+    pub(super) fn was_deleted(&self, reference: &OwnerReference, dependent: &Item) -> bool {
+        self.deleted
+            .get(reference.uid.as_str())
+            .is_some_and(|owner| owner.matches_reference(reference, dependent))
+    }
+
+    /// Removes an object that is deleted or no longer served.
     pub(super) fn remove(&mut self, uid: &str) -> Vec<String> {
         let Some(item) = self.items.remove(uid) else { return Vec::new() };
         for owner in item.owners.iter() {
             self.unlink(&owner.uid, uid);
         }
+        self.prune_deleted(&item.owners);
+
         let waiting =
             item.owners.iter().filter(|owner| self.waits(&owner.uid)).map(|owner| owner.uid.clone());
         let mut to_enqueue: Vec<_> = waiting.collect();
@@ -203,6 +228,12 @@ impl Graph {
 
     fn waits(&self, uid: &str) -> bool {
         self.items.get(uid).is_some_and(|item| item.is_deleting_dependents())
+    }
+
+    fn prune_deleted(&mut self, owners: &[OwnerReference]) {
+        for owner in owners.iter().filter(|owner| !self.dependents.contains_key(&owner.uid)) {
+            self.deleted.remove(owner.uid.as_str());
+        }
     }
 
     fn unlink(&mut self, owner: &str, dependent: &str) {

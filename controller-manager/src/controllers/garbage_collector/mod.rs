@@ -21,6 +21,7 @@ use self::monitors::Monitors;
 use self::plan::{Action, OwnerState};
 use crate::live;
 use crate::setup::Setup;
+use crate::steps::Steps;
 
 const NAME: &str = "garbage-collector-controller";
 const WORKERS: usize = 20;
@@ -55,6 +56,8 @@ enum OwnerLookup {
     /// The graph has the owner, which is not in foreground deletion.
     Graph,
     Server(Target),
+    /// The owner was deleted, and its kind is no longer served.
+    Deleted,
 }
 
 struct Collector {
@@ -79,8 +82,10 @@ impl Collector {
             return Ok(Next::Wait);
         };
         let item = Item::new(&known.collection, &meta);
+        // A terminating object's plan ignores its owners, so one that cannot be read must not hold its finalizers.
+        let references = if item.is_terminating { &[] } else { &*item.owners };
         let lookups: Option<Vec<_>> =
-            item.owners.iter().map(|reference| self.lookup(&item, reference)).collect();
+            references.iter().map(|reference| self.lookup(&item, reference)).collect();
         let Some(lookups) = lookups else { return Ok(Next::After(UNWATCHED_OWNER_DELAY)) };
         let (mut owners, mut missing, mut delays) = (Vec::new(), 0, Vec::new());
         for (reference, lookup) in item.owners.iter().zip(lookups) {
@@ -88,6 +93,7 @@ impl Collector {
                 OwnerLookup::Server(target) if missing < MAX_MISSING_OWNERS => {
                     self.owner(&item, reference, &target).await?
                 }
+                OwnerLookup::Deleted => OwnerState::Absent,
                 _ => OwnerState::Solid,
             };
             missing += usize::from(owner == OwnerState::Absent);
@@ -117,8 +123,8 @@ impl Collector {
         }
     }
 
-    /// Where to look an owner up; `None` if its kind is not served, or a cluster-scoped object names a namespaced
-    /// owner.
+    /// Where to look an owner up. `None` if a cluster-scoped object names a namespaced owner, or if the kind is not
+    /// served and no watch reported the owner's deletion: the reference may be misspelled, or await its CRD's restore.
     fn lookup(&self, item: &Item, reference: &OwnerReference) -> Option<OwnerLookup> {
         let known = self.monitors.read(|graph| graph.get(&reference.uid).cloned());
         // The graph is trusted only where it keeps the dependent.
@@ -128,7 +134,12 @@ impl Collector {
             return Some(OwnerLookup::Graph);
         }
         let group = reference.api_version.split_once('/').map_or("", |(group, _)| group);
-        let resource = self.monitors.resource(group, &reference.kind)?;
+        let Some(resource) = self.monitors.resource(group, &reference.kind) else {
+            return self
+                .monitors
+                .read(|graph| graph.was_deleted(reference, item))
+                .then_some(OwnerLookup::Deleted);
+        };
         if resource.namespaced && item.namespace.is_empty() {
             return None;
         }
@@ -145,7 +156,12 @@ impl Collector {
         let state = |owner: &Item| {
             if owner.is_deleting_dependents() { OwnerState::Waiting } else { OwnerState::Solid }
         };
-        let meta = self.read(target).await?.filter(|meta| meta.uid.as_ref() == Some(&reference.uid));
+        let was_deleted = || self.monitors.read(|graph| graph.was_deleted(reference, item));
+        let meta = match self.read(target).await {
+            // The owner's CRD was deleted since discovery.
+            Err(error) if (error.is_not_found() || live::is_unserved(&error)) && was_deleted() => None,
+            meta => meta?.filter(|meta| meta.uid.as_ref() == Some(&reference.uid)),
+        };
         Ok(meta.map_or(OwnerState::Absent, |meta| state(&Item::new(&item.collection, &meta))))
     }
 
@@ -161,9 +177,12 @@ impl Collector {
             }
             Action::RemoveFinalizer(finalizer) => self.remove_finalizer(item, meta, finalizer).await,
             Action::Orphan(dependents) => {
+                let mut steps = Steps::default();
                 for dependent in dependents {
-                    self.orphan(&dependent, &item.uid).await?;
+                    steps.record(self.orphan(&dependent, &item.uid).await)?;
                 }
+                steps.finish()?;
+
                 self.orphan_unseen(item).await?;
                 self.remove_finalizer(item, meta, ORPHAN).await
             }

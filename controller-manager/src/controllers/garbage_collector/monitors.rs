@@ -10,6 +10,7 @@ use client::{
 };
 use parking_lot::Mutex;
 use process::Drain;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -21,6 +22,8 @@ use crate::{batch, live};
 
 /// How often discovery is read for new resources.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+/// The time that discovery gets to show a changed CRD. Changes within it share one read.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for a kind's first list. A failing aggregated API or conversion webhook must not block
 /// collection of all other kinds.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,13 +49,14 @@ struct State {
 #[derive(Clone)]
 pub(super) struct Monitors {
     state: Arc<Mutex<State>>,
+    crd_changed: Arc<Notify>,
     /// The objects to reconcile, by [`Item::queue_key`].
     pub(super) queue: WorkQueue<Key>,
 }
 
 impl Monitors {
     pub(super) fn new() -> Self {
-        Self { state: Arc::default(), queue: WorkQueue::new() }
+        Self { state: Arc::default(), crd_changed: Arc::default(), queue: WorkQueue::new() }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Graph) -> T) -> T {
@@ -106,7 +110,11 @@ impl Monitors {
                     warn!(%error, "API discovery failed; new resources are not garbage collected until it succeeds")
                 }
             }
-            tokio::time::sleep(DISCOVERY_PERIOD).await;
+
+            // A CRD that came and went between two reads would leave its objects' dependents behind.
+            if tokio::time::timeout(DISCOVERY_PERIOD, self.crd_changed.notified()).await.is_ok() {
+                tokio::time::sleep(DISCOVERY_DELAY).await;
+            }
         }
     }
 
@@ -173,8 +181,13 @@ impl Monitors {
                 Delta::Changed(event) => {
                     let Some(item) = parse(&event.object) else { return };
                     let is_deleted = event.kind == RawKind::Deleted;
-                    monitors
-                        .write(|graph| if is_deleted { graph.remove(&item.uid) } else { graph.put(item) });
+                    // The watch of a deleted CRD's objects is left time to deliver their deletions.
+                    if target.resource == "customresourcedefinitions" && !is_deleted && !item.is_terminating {
+                        monitors.crd_changed.notify_one();
+                    }
+                    monitors.write(
+                        |graph| if is_deleted { graph.record_deletion(item) } else { graph.put(item) },
+                    );
                 }
             };
             list_and_watch_paged(&client, &target, &ListOptions::default(), View::Metadata, on_event).await;

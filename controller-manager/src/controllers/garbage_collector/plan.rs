@@ -146,6 +146,25 @@ mod tests {
     }
 
     #[test]
+    fn a_reported_deletion_is_remembered_while_the_owner_has_dependents() {
+        let owner = item("owner", &[], None);
+        let pod = item("pod", &["owner"], None);
+        let was_deleted = |graph: &Graph| graph.was_deleted(&pod.owners[0], &pod);
+        let mut graph = graph_of(&[owner.clone(), pod.clone()]);
+
+        graph.remove("owner");
+        assert!(!was_deleted(&graph), "an owner that is no longer served may exist");
+        graph.record_deletion(owner.clone());
+        graph.put(item("pod", &["owner", "other"], None));
+        assert!(was_deleted(&graph));
+        graph.put(owner.clone());
+        assert!(!was_deleted(&graph), "a restore has brought the owner back");
+        graph.record_deletion(owner);
+        graph.remove("pod");
+        assert!(!was_deleted(&graph));
+    }
+
+    #[test]
     fn dependents_of_a_deleted_owner_are_collected_unless_they_have_another() {
         let mut graph = graph_of(&[
             item("deployment", &[], None),
