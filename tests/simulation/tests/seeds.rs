@@ -27,6 +27,7 @@ fn the_invariants_hold_under_every_fault() {
         "conflict",
         "crash",
         "delayed watch",
+        "forbidden write",
         "foreign object",
         "hub outage",
         "lost request",

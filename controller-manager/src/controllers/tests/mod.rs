@@ -4,6 +4,7 @@ mod autoscaler;
 mod extreme;
 mod load_balancer;
 mod provider;
+mod rejections;
 mod server;
 mod stale_caches;
 mod storage;

@@ -42,7 +42,7 @@ async fn no_data_is_erased_that_a_volume_or_claim_still_has() {
 }
 
 /// A node, and a bound CSI volume that allows one node only.
-fn csi_volume() -> [Value; 3] {
+pub(super) fn csi_volume() -> [Value; 3] {
     let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
     let spec = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "claimRef": claim_reference()});
     [
@@ -52,7 +52,7 @@ fn csi_volume() -> [Value; 3] {
     ]
 }
 
-fn attachment() -> Value {
+pub(super) fn attachment() -> Value {
     let spec = json!({"attacher": "d", "nodeName": "n", "source": {"persistentVolumeName": "v"}});
     object("VolumeAttachment", ATTACHMENT, json!({"spec": spec, "status": {"attached": true}}))
 }

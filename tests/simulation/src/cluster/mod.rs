@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use crate::daemon::{self, Component};
-use crate::invariants::convergence;
+use crate::invariants::{Violation, convergence};
 use crate::network::{Faults, MAX_LAG};
 use crate::object::Fields;
 use crate::random::{pause, pick};
@@ -109,6 +109,11 @@ impl Cluster {
 
     /// Ends the faults and waits until every object is as it should be and stays so.
     pub(crate) async fn converge(&self) {
+        self.converge_to(|| self.with_federation(convergence::check_all)).await;
+    }
+
+    /// Ends the faults and waits until the writes have stopped and `check` passes.
+    pub(crate) async fn converge_to(&self, check: impl Fn() -> Result<(), Violation>) {
         *self.0.faults.lock() = None;
         self.server().report.trace("faults end");
         let clusters: Vec<_> = std::iter::once(self.clone()).chain(self.members()).collect();
@@ -122,7 +127,7 @@ impl Cluster {
             let result = if now - changed_at < QUIET {
                 Err(("convergence", "the writes do not stop".to_owned()))
             } else {
-                self.with_federation(convergence::check_all)
+                check()
             };
             let Err((invariant, detail)) = result else { return };
             if now - started_at > CONVERGENCE_TIME || count() - writes > CONVERGENCE_WRITES {

@@ -56,6 +56,19 @@ pub(super) fn volume(store: &Store, change: &Change) -> CheckResult {
     Ok(())
 }
 
+/// A StatefulSet that reports the policy `Retain` as observed can be deleted without losing a claim.
+pub(super) fn retention(store: &Store, change: &Change) -> CheckResult {
+    let set = &change.new.value;
+    if set.spec("persistentVolumeClaimRetentionPolicy")["whenDeleted"] == "Retain"
+        && set.status("observedGeneration") == set.meta("generation")
+    {
+        for claim in store.all("PersistentVolumeClaim") {
+            require!(!claim.is_owned_by(set), "{} still owns {}", set.title(), claim.title());
+        }
+    }
+    Ok(())
+}
+
 /// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`.
 #[derive(Default)]
 pub(super) struct Orphans(BTreeMap<String, Vec<Value>>);

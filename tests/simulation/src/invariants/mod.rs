@@ -60,6 +60,7 @@ impl Invariants {
                 delete.map_or(Ok(()), |options| collection::deletion(store, actor, change, options)),
             ),
             ("collection", collection::volume(store, change)),
+            ("retention", collection::retention(store, change)),
             ("templates", federation::templates(store, change)),
             ("orphaning", self.orphans.check(store, actor, change)),
         ];

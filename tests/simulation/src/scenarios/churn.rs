@@ -17,7 +17,13 @@ pub(super) async fn stateful_set(cluster: &Cluster) {
         tokio::spawn(provision(cluster.clone()));
     }
     let set = workload("StatefulSet", "db", spec);
-    churn(cluster, &set, async || cluster.patch(&set, &scale_or_update())).await;
+    let change = async || {
+        let mut patch = scale_or_update();
+        patch["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] =
+            pick(&["Retain", "Delete"]).into();
+        cluster.patch(&set, &patch);
+    };
+    churn(cluster, &set, change).await;
 }
 
 pub(super) async fn deployment(cluster: &Cluster) {
@@ -82,7 +88,7 @@ fn scale_or_update() -> Value {
 }
 
 /// Keeps one volume free.
-async fn provision(cluster: Cluster) {
+pub(super) async fn provision(cluster: Cluster) {
     let mut volumes = cluster.server().store.history("PersistentVolume");
     loop {
         if !cluster.server().store.all("PersistentVolume").any(|volume| volume.spec("claimRef").is_null()) {

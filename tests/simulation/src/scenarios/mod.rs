@@ -6,6 +6,7 @@ mod collection;
 mod election;
 mod federation;
 pub(crate) mod manifests;
+mod rejection;
 mod rollout;
 
 use futures_util::future::LocalBoxFuture;
@@ -46,6 +47,9 @@ pub(crate) const ALL: &[Scenario] = &[
         Box::pin(churn::daemon_set(it))
     }),
     scenario("job", 1, &["job", POD_GC, GC], |it| Box::pin(churn::job(it))),
+    scenario("rejection", 1, &["statefulset", "daemonset", "deployment", "replicaset", BINDER], |it| {
+        Box::pin(rejection::workloads(it))
+    }),
     scenario("quota", 0, &["resourcequota", "replicaset"], |it| Box::pin(capacity::quota(it))),
     scenario("scheduling", 2, &[POD_GC], |it| Box::pin(capacity::scheduling(it))),
     scenario("owners", 0, &[GC], |it| Box::pin(collection::owners(it))),

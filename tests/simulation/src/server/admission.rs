@@ -1,7 +1,8 @@
 //! Models of the admission plugins that controllers work with (namespace lifecycle, storage protection, quota),
 //! and of the allocation of addresses.
 
-use client::Error;
+use client::transport::Write;
+use client::{Error, Target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::StatusCause;
 use serde_json::{Value, json};
 
@@ -21,6 +22,17 @@ impl Server {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether this is a daemon's write of the [forbidden](Server::forbidden) kind.
+    pub(super) fn forbids(&self, actor: Actor, target: &Target, write: &Write) -> bool {
+        let (Some(forbidden), Actor::Daemon(..)) = (self.forbidden, actor) else { return false };
+        let verb = match write {
+            Write::Create(_) => "create",
+            Write::Update(_) | Write::Patch(..) => "update",
+            Write::Delete(_) => "delete",
+        };
+        format!("{verb} {}/{}", target.resource, target.subresource).trim_end_matches('/') == forbidden
     }
 
     /// Gives a new Service its cluster IP and, in a member, its load balancer's.

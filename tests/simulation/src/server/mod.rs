@@ -43,6 +43,8 @@ pub(crate) struct Server {
     pub(crate) number: usize,
     /// The hub's last change here, which is then checked against all clusters.
     pub(crate) changed_by_hub: Option<Change>,
+    /// A kind of write that daemons may not make, such as `create pods` or `update jobs/status`.
+    pub(crate) forbidden: Option<&'static str>,
 }
 
 impl Server {
@@ -60,6 +62,9 @@ impl Server {
         manager: &str,
     ) -> Result<Raw, Error> {
         let result = match write {
+            _ if self.forbids(actor, target, write) => {
+                Err(rejection(403, "Forbidden", &target.name, "denied by a policy"))
+            }
             Write::Create(body) if target.subresource == "binding" => self.bind(actor, target, body),
             Write::Create(body) => self.create(actor, target, body),
             Write::Update(body) => self.replace(actor, target, body),
