@@ -24,8 +24,8 @@ use crate::volumes::{self, LocalMount, MountFailure, MountedVolumes, Refresh, im
 
 /// The back-off after a failed mount.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(122));
-/// How often the CSI volumes of a running pod are republished and checked for expansion, and its local volumes for a
-/// replaced directory.
+/// How often the CSI volumes of a running pod are republished, its claims checked for expansion, and its local volumes
+/// for a replaced directory.
 const EXTERNAL_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 /// The volumes of one pod.
@@ -47,7 +47,7 @@ pub(super) struct PodVolumes {
     local: Vec<LocalMount>,
     /// Whether the last refresh of external volumes failed.
     external_failed: bool,
-    /// The pod at the last refresh of external volumes, if that failed or found a CSI volume.
+    /// The pod at the last refresh of external volumes, if that failed or found a CSI or static local volume.
     external_for: Option<Arc<Pod>>,
     /// The refresh in progress, and the pod at its start.
     external: Option<(Refresh, Arc<Pod>)>,
@@ -143,7 +143,7 @@ impl PodVolumes {
             }
         }
         let now = Timestamp::now();
-        // Local volumes that are in place need no API request.
+        // Provisioned local volumes that are in place need no API request.
         let has_only_local = self.external_for.is_none() && !self.local.is_empty();
         if has_only_local && self.external_at <= Some(now) && !LocalMount::is_any_stale(&self.local).await {
             self.external_at = Some(now + EXTERNAL_PERIOD);
@@ -165,7 +165,8 @@ impl PodVolumes {
 
     /// Schedules the next refresh of external volumes; `mounted` is `None` after a failure.
     fn schedule_external_refresh(&mut self, pod: &Arc<Pod>, mounted: Option<&MountedVolumes>) {
-        let is_periodic = mounted.is_none_or(|mounted| mounted.values().any(|volume| volume.is_csi));
+        let is_periodic = mounted
+            .is_none_or(|mounted| mounted.values().any(|volume| volume.is_csi || volume.is_expandable));
         if let Some(mounted) = mounted {
             self.local = mounted.values().filter_map(|volume| volume.local.clone()).collect();
         }

@@ -83,12 +83,7 @@ pub(super) fn device(path: &str, link: &Path) -> Result<MountedVolume> {
 pub(super) fn directory(path: &str, options: &[String], target: PathBuf) -> Result<MountedVolume> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => {}
-        Ok(_) => {
-            return Err(format!(
-                "path {path:?} is not a directory: this kubelet does not mount block devices"
-            )
-            .into());
-        }
+        Ok(_) => return Err(format!("path {path:?} is not a directory").into()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(format!("path {path:?} does not exist").into());
         }

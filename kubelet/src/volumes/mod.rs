@@ -11,8 +11,10 @@ mod atomic_writer;
 mod claims;
 mod csi;
 mod empty_dir;
+mod expansion;
 mod host_path;
 mod local;
+mod local_device;
 mod nfs;
 mod ownership;
 mod payload;
@@ -21,10 +23,12 @@ mod pod_spec;
 mod provisioner;
 mod refresh;
 mod set_up;
+mod set_up_local;
 mod shared;
 mod sized;
 mod source;
 mod stats;
+mod tools;
 mod unmount;
 mod users;
 
@@ -93,6 +97,8 @@ pub(crate) struct MountedVolume {
     pub(crate) block: bool,
     /// Whether a CSI driver serves it.
     pub(crate) is_csi: bool,
+    /// Whether it is a static `local` volume, whose claim must be checked for an expansion.
+    pub(crate) is_expandable: bool,
     /// The mount of a `local` volume in its pod's directory.
     pub(crate) local: Option<LocalMount>,
     /// The image that the runtime mounts in place of `path`.
@@ -202,7 +208,7 @@ impl VolumeManager {
         self.set_up_all(pod, downward, has_projected_files, Purpose::Refresh).await.map(|_| ())
     }
 
-    /// Takes over the claims, NFS and CSI volumes of a running pod, and republishes and expands CSI volumes. Runs in a
+    /// Takes over the claims, NFS and CSI volumes of a running pod, and republishes and expands them. Runs in a
     /// task, so that a hung driver cannot block the pod worker, and notifies `wake` when the result is ready.
     pub(crate) fn begin_refresh(
         self: &Arc<Self>,
@@ -352,7 +358,15 @@ impl VolumeManager {
                 waiting.notify();
             }
         });
-        let started = Started { csi, provisioner, node: informer.start(drain), key, drain: drain.clone() };
+        let started = Started {
+            client: start.client,
+            events: start.events,
+            csi,
+            provisioner,
+            node: informer.start(drain),
+            key,
+            drain: drain.clone(),
+        };
         assert!(self.started.set(started).is_ok(), "volumes are started once");
     }
 
@@ -452,6 +466,8 @@ pub(crate) struct Start {
 
 /// The parts that exist after [`VolumeManager::start`].
 struct Started {
+    client: Client,
+    events: Events,
     csi: Arc<Csi>,
     provisioner: Arc<Provisioner>,
     node: Cache<Node>,

@@ -84,6 +84,11 @@ fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
     })
 }
 
+/// Whether the built-in provisioner made the volume on a node's disk.
+pub(super) fn is_provisioned(volume: &PersistentVolume) -> bool {
+    volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(NODE))
+}
+
 impl Provisioner {
     /// Mounts all sized volumes, so that backups and administrators find the data of those without a pod.
     pub(super) async fn mount_all(self: Arc<Self>) {
@@ -106,8 +111,7 @@ impl Provisioner {
         if !path.file_name().and_then(|name| name.to_str()).is_some_and(is_volume_name) {
             return Ok(false);
         }
-        let is_provisioned = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(NODE));
-        if is_provisioned && local.fs_type.as_deref() == Some(sized::FS_TYPE) {
+        if is_provisioned(volume) && local.fs_type.as_deref() == Some(sized::FS_TYPE) {
             let capacity = api::pod::parsed(spec.capacity.as_ref()).remove("storage").unwrap_or_default();
             blocking(move || this.sized.lock(&path)?.prepare(capacity.value().unsigned_abs())).await?;
         } else if sized::has_image(&path) {

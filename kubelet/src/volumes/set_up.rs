@@ -10,11 +10,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 
 use super::csi::Source;
 use super::pod_spec::{group, mounted_names};
+use super::set_up_local::LocalVolume;
 use super::source::{Claim, VolumeSource};
 use super::{
     MountFailure, MountPass, MountedVolume, MountedVolumes, Purpose, VolumeManager, claims, empty_dir,
-    host_path, image, local, nested, nfs, ownership, payload, pod_mounts, project, shared, source, stats,
-    unmount,
+    host_path, image, nested, nfs, ownership, payload, pod_mounts, project, shared, source, stats, unmount,
 };
 use crate::error::{Context, Result};
 use crate::spec;
@@ -135,7 +135,9 @@ impl VolumeManager {
             let source = Source::persistent(volume.name(), &spec, source, read_only, claim);
             self.set_up_csi(pass, name, source).await?
         } else if let Some(source) = &spec.local {
-            self.set_up_local(pass, name, &source.path, &volume, wanted.read_only).await?
+            let read_only = wanted.read_only;
+            let local = LocalVolume { name, claim: &claim, volume: &volume, spec: &spec, source, read_only };
+            self.set_up_local(pass, &local).await?
         } else if claims::is_block(&spec) {
             return Err(format!(
                 "volume {} has volumeMode Block, which needs a csi or local source",
@@ -189,36 +191,6 @@ impl VolumeManager {
         self.meters.add(pod.uid(), name, stats::Method::Csi(source.record));
         let relabel = !read_only && !block && unmount::has_labels(&path).unwrap_or_default();
         Ok(MountedVolume { path, read_only, block, relabel, is_csi: true, ..MountedVolume::default() })
-    }
-
-    async fn set_up_local(
-        &self,
-        pass: &MountPass<'_>,
-        name: &str,
-        path: &str,
-        volume: &PersistentVolume,
-        read_only: bool,
-    ) -> Result<MountedVolume> {
-        let MountPass { pod, purpose, .. } = *pass;
-        let (directory, spec) = (self.pod_directory(pod.uid()), volume.spec.as_ref());
-        if spec.is_some_and(claims::is_block) {
-            let link = directory.join("volumeDevices/kubernetes.io~local-volume").join(volume.name());
-            return local::device(path, &link);
-        }
-        let target = pod_mounts::plugin_directory(&directory, pod_mounts::LOCAL).join(volume.name());
-        let options = spec.and_then(|spec| spec.mount_options.as_deref()).unwrap_or_default();
-        let mount = local::LocalMount { source: path.into(), target: target.clone() };
-        mount.remove_if_stale()?;
-        let ready = local::directory(path, options, target.clone())?;
-        // A reader that changed the group or the SELinux label would lock the writer out.
-        let is_managed = !read_only && !ready.read_only;
-        if is_managed && purpose == Purpose::Start {
-            let marker = directory.join(pod_mounts::OWNERSHIP_MARKERS).join(name);
-            ownership::apply_once(Path::new(path), pod, &marker).await?;
-        }
-        local::bind(Path::new(path), options, &target).context(format!("cannot mount {path:?}"))?;
-        self.meters.add(pod.uid(), name, stats::Method::ClaimDirectory(path.into()));
-        Ok(MountedVolume { relabel: is_managed, local: Some(mount), ..ready })
     }
 
     /// Checks the volume's node affinity. A pod with `nodeName` has not been through the scheduler, and the same

@@ -3,14 +3,13 @@
 //! All calls that change one volume run under its lock, in a task that outlives a cancelled sync.
 
 mod driver;
-mod expansion;
 mod node_expander;
 mod record;
 mod registry;
 mod source;
 mod tear_down;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};

@@ -1,68 +1,51 @@
-//! Expands a volume on this node, and records the progress in its claim. Upstream: `NodeExpander`.
+//! Expands a CSI volume on this node with `NodeExpandVolume`.
 
-use client::{EventType, Object, PatchKind, reference};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use client::Object;
+use k8s_openapi::api::core::v1::Pod;
 use proto::csi::{CapacityRange, NodeExpandVolumeRequest};
-use serde_json::{Value, json};
 use tonic::Code;
 
 use super::driver::{CallError, Capabilities, request};
-use super::expansion::{IN_PROGRESS, PENDING, Plan, STORAGE, bytes, storage};
-use super::{Csi, Source, expansion};
-use crate::error::{Context, Result};
+use super::{Csi, Source};
+use crate::error::Result;
 use crate::host::path_string;
+use crate::volumes::expansion::{self, Expansion, Failure};
 
 impl Csi {
     /// Expands a published volume if its claim waits for that.
     pub(super) async fn expand(&self, pod: &Pod, source: &Source, driver: Capabilities) -> Result<()> {
         let Some((claim, capacity)) = source.claim.as_ref().filter(|_| driver.expand) else { return Ok(()) };
         let (record, uid) = (&source.record, pod.uid());
-        let shown = claim.status.as_ref().and_then(|status| storage(&status.capacity)).map_or(0, bytes);
+        let shown = expansion::shown_bytes(claim);
         let done = self.with_user(record, uid, |user| *user.size.get_or_insert(shown)).unwrap_or(shown);
-        let Some(Plan { size, updates_claim }) = expansion::plan(claim, capacity, done) else {
-            return Ok(());
+        let Some(plan) = expansion::plan(claim, capacity, done) else { return Ok(()) };
+
+        let size = expansion::bytes(&plan.size);
+        let mut expansion = Expansion {
+            client: &self.client,
+            events: &self.events,
+            pod,
+            volume: &record.name,
+            claim: claim.clone(),
+            plan,
         };
-        let record_event = |kind, reason, outcome: &str, detail: &str| {
-            let message =
-                format!("MountVolume.NodeExpandVolume {outcome} for volume {:?} {detail}", record.name);
-            self.events.about(reference(pod), kind, reason, message.clone());
-            self.events.about(reference(claim), kind, reason, message);
-        };
-        let mark_done = || self.with_user(record, uid, |user| user.size = Some(bytes(&size)));
         if source.read_only {
-            record_event(
-                EventType::Warning,
-                "FileSystemResizeFailed",
-                "failed",
-                "requested read-only file system",
-            );
-            mark_done();
-            return Ok(());
-        }
-        let mut claim = claim.clone();
-        if updates_claim && expansion::state(&claim) == Some(PENDING) {
-            claim = self
-                .patch_claim(&claim, json!({"allocatedResourceStatuses": {STORAGE: IN_PROGRESS}}))
-                .await?;
-        }
-        if let Err(error) = self.call_expand(source, uid, driver, bytes(&size)).await? {
-            record_event(EventType::Warning, "VolumeResizeFailed", "failed", &format!(": {error}"));
-            if updates_claim && error.is_final {
-                self.patch_claim(&claim, expansion::failed(&claim, &error, Timestamp::now())).await?;
+            expansion.reject_read_only();
+        } else {
+            expansion.begin().await?;
+            match self.call_expand(source, uid, driver, size).await? {
+                Ok(()) => expansion.finish(&self.layout.node).await?,
+                Err(error) => {
+                    expansion.fail(classify(&error), &error.to_string()).await?;
+                    // With this code the driver cannot expand a volume in use: the next pod tries again.
+                    if error.code != Code::FailedPrecondition {
+                        return Err(error.into());
+                    }
+                }
             }
-            if error.code != Code::FailedPrecondition {
-                return Err(error.into());
-            }
-            // The driver cannot expand a volume in use: the next pod tries again.
-            mark_done();
-            return Ok(());
         }
-        if updates_claim {
-            self.patch_claim(&claim, expansion::finished(&claim, &size)).await?;
-        }
-        mark_done();
-        record_event(EventType::Normal, "FileSystemResizeSuccessful", "succeeded", &self.layout.node);
+
+        self.with_user(record, uid, |user| user.size = Some(size));
         Ok(())
     }
 
@@ -89,15 +72,12 @@ impl Csi {
         };
         self.run_locked(record, work).await
     }
+}
 
-    async fn patch_claim(
-        &self,
-        claim: &PersistentVolumeClaim,
-        status: Value,
-    ) -> Result<PersistentVolumeClaim> {
-        let patch =
-            json!({"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status});
-        let patched = self.client.api().patch_status(&claim.key(), PatchKind::Merge, &patch).await;
-        patched.context(format!("cannot update the status of PVC {}", claim.key()))
+fn classify(error: &CallError) -> Failure {
+    match error.code {
+        _ if !error.is_final => Failure::Uncertain,
+        Code::InvalidArgument | Code::OutOfRange | Code::NotFound => Failure::Infeasible,
+        _ => Failure::Retriable,
     }
 }

@@ -1,11 +1,9 @@
 //! Formats, checks, mounts and resizes ext4 images with the host's e2fsprogs and util-linux.
-//!
-//! The commands have no timeout: their time grows with the volume, and killing a repair or a resize can damage it.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -13,6 +11,7 @@ use nix::mount::{MntFlags, umount2};
 use tracing::debug;
 
 use crate::error::io_error;
+use crate::volumes::tools::{FSCK_CORRECTED, command, run};
 use crate::volumes::unmount::is_mounted;
 
 /// The size of a block group, and its inodes. A partial group gets as many, since added groups copy its number.
@@ -20,13 +19,9 @@ const GROUP_BYTES: u64 = 128 << 20;
 const GROUP_INODES: u64 = 8192;
 /// The bit of CAP_SYS_RESOURCE in a capability set.
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
-/// The highest exit code with which e2fsck leaves a sound filesystem.
-const FSCK_CORRECTED: i32 = 3;
 /// Bounds the wait for a mount or a loop device to be released.
 const MAX_POLLS: usize = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The most characters of a command's output in an error, which travels in an annotation of the Node.
-const MAX_OUTPUT: usize = 500;
 
 /// Creates a filesystem in a file that reads as zeros, for `contents` bytes of existing files.
 pub(super) fn format(image: &Path, contents: u64) -> io::Result<()> {
@@ -99,7 +94,7 @@ pub(super) fn disk_usage(directory: &Path) -> io::Result<u64> {
 }
 
 /// Whether the kernel lets the kubelet resize a mounted filesystem. In a container it may not.
-pub(super) fn can_resize_online() -> io::Result<bool> {
+pub(in crate::volumes) fn can_resize_online() -> io::Result<bool> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let effective = effective.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
@@ -145,31 +140,10 @@ fn attached(image: &Path) -> io::Result<String> {
     loop_device(image)?.ok_or_else(|| io::Error::other(format!("{} has no loop device", image.display())))
 }
 
-fn command(binary: &str) -> Command {
-    let mut command = Command::new(binary);
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-    command
-}
-
 /// A command that holds a lock on `image`, so that a restarted kubelet waits for one that outlived its predecessor.
 fn offline(binary: &str, image: &Path) -> io::Result<Command> {
     let (mut command, file) = (command(binary), File::open(image)?);
     file.lock()?;
     command.stdin(file);
     Ok(command)
-}
-
-/// Returns the standard output of a command that exits with at most `max_code`.
-fn run(command: &mut Command, max_code: i32) -> io::Result<String> {
-    let binary = command.get_program().to_string_lossy().into_owned();
-    let output = command.output().map_err(|error| {
-        io_error(format!("cannot run {binary} (sized volumes need e2fsprogs and util-linux)"), error)
-    })?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    if output.status.code().is_some_and(|code| code <= max_code) {
-        return Ok(stdout.into_owned());
-    }
-    let words = Vec::from_iter(stderr.split_whitespace().chain(stdout.split_whitespace()));
-    let message = String::from_iter(words.join(" ").chars().take(MAX_OUTPUT));
-    Err(io::Error::other(format!("{binary} failed ({}): {message}", output.status)))
 }

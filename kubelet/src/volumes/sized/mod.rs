@@ -35,6 +35,7 @@ use crate::host::files::{entries, ignoring, optional};
 use crate::host::mounts;
 use crate::host::selinux::Label;
 
+pub(super) use ext4::can_resize_online;
 pub(super) use space::{DiskThreshold, Space};
 
 /// The `local.fsType` by which the provisioner marks the PersistentVolume of an image.

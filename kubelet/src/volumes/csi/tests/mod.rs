@@ -1,7 +1,7 @@
 //! CSI volumes from registration to teardown, against a driver on a socket.
 
 mod driver;
-mod node;
+pub(in crate::volumes) mod node;
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;

@@ -30,15 +30,15 @@ type Response<T> = BoxFuture<'static, Result<T, Error>>;
 
 /// Objects by `RESOURCE/NAME`. Every patch is a merge patch, and watches stay silent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Api(Arc<Mutex<BTreeMap<String, Value>>>);
+pub(crate) struct Api(Arc<Mutex<BTreeMap<String, Value>>>);
 
 impl Api {
-    pub(super) fn read(&self, key: &str) -> Value {
+    pub(crate) fn read(&self, key: &str) -> Value {
         self.0.lock().get(key).cloned().unwrap_or_default()
     }
 
     /// Changes the object, which is created if it is missing.
-    pub(super) fn merge(&self, key: &str, patch: &Value) -> Value {
+    pub(crate) fn merge(&self, key: &str, patch: &Value) -> Value {
         let mut objects = self.0.lock();
         let name = key.split_once('/').unwrap().1;
         let object =
@@ -86,11 +86,11 @@ impl Transport for Api {
     }
 }
 
-pub(super) struct TestNode {
-    pub(super) api: Api,
+pub(crate) struct TestNode {
+    pub(crate) api: Api,
     pub(super) driver: TestDriver,
-    pub(super) volumes: Arc<VolumeManager>,
-    pub(super) root: PathBuf,
+    pub(crate) volumes: Arc<VolumeManager>,
+    pub(crate) root: PathBuf,
     kubelet: Drain,
     drain: Drain,
     _directory: tempfile::TempDir,
@@ -98,7 +98,7 @@ pub(super) struct TestNode {
 
 impl TestNode {
     /// A node without a driver. The claim `data` is bound to the CSI volume `pv`, which needs no attachment.
-    pub(super) async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let (directory, api, drain) = (tempfile::tempdir().unwrap(), Api::default(), Drain::new());
         api.merge("nodes/n1", &json!({"metadata": {"resourceVersion": "1"}}));
         let driver = json!({"attachRequired": false, "volumeLifecycleModes": ["Persistent"]});
@@ -134,7 +134,7 @@ impl TestNode {
     }
 
     /// Ends the kubelet, calls `meanwhile`, and starts another.
-    pub(super) async fn restart(&mut self, meanwhile: impl FnOnce(&Self)) {
+    pub(crate) async fn restart(&mut self, meanwhile: impl FnOnce(&Self)) {
         self.kubelet.begin();
         meanwhile(self);
         self.kubelet = self.drain.child();
@@ -142,13 +142,13 @@ impl TestNode {
     }
 
     /// Mounts the pod's volume `v`.
-    pub(super) async fn mount(&self, pod: &Pod) -> Result<MountedVolume, String> {
+    pub(crate) async fn mount(&self, pod: &Pod) -> Result<MountedVolume, String> {
         let mounted = self.volumes.mount(pod, &DownwardContext::default()).await;
         mounted.map(|mounted| mounted["v"].clone()).map_err(|failures| failures[0].message.clone())
     }
 
     /// Releases the pod, as often as its worker would.
-    pub(super) async fn release(&self, uid: &str) {
+    pub(crate) async fn release(&self, uid: &str) {
         let released = async {
             while self.volumes.release(uid).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -183,7 +183,7 @@ impl TestNode {
         self.driver.script.lock().calls.clone()
     }
 
-    pub(super) fn change_volume(&self, spec: Value) {
+    pub(crate) fn change_volume(&self, spec: Value) {
         self.api.merge("persistentvolumes/pv", &json!({"spec": spec}));
     }
 
@@ -233,7 +233,7 @@ async fn start(api: &Api, root: &std::path::Path, drain: &Drain) -> Arc<VolumeMa
 }
 
 /// A pod that mounts the claim `data` as `v`, with `changes` to its spec.
-pub(super) fn pod(uid: &str, changes: Value) -> Pod {
+pub(crate) fn pod(uid: &str, changes: Value) -> Pod {
     let spec = json!({
         "serviceAccountName": "app",
         "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],

@@ -1,19 +1,20 @@
-//! Decides when the node expands a CSI volume, and builds the patches of the claim's status (KEP-1790).
+//! Decides when the node expands a volume, and records the progress in its claim (KEP-1790). Upstream: `NodeExpander`.
 
 use std::collections::BTreeMap;
 
+use client::{Client, EventType, Object, PatchKind, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
-use tonic::Code;
 
-use super::driver::CallError;
+use crate::cluster::events::Events;
+use crate::error::{Context, Result};
 
-pub(super) const STORAGE: &str = "storage";
-pub(super) const PENDING: &str = "NodeResizePending";
-pub(super) const IN_PROGRESS: &str = "NodeResizeInProgress";
+const STORAGE: &str = "storage";
+const PENDING: &str = "NodeResizePending";
+const IN_PROGRESS: &str = "NodeResizeInProgress";
 const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 const ERROR: &str = "NodeResizeError";
 /// The conditions that end with a finished expansion.
@@ -26,8 +27,81 @@ pub(super) struct Plan {
     pub(super) updates_claim: bool,
 }
 
-/// Decides whether to call `NodeExpandVolume`. `capacity` is the PersistentVolume's; `done` is the size that needs
-/// no call for this pod.
+/// How an attempt to expand a volume failed.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Failure {
+    /// It may still take effect.
+    Uncertain,
+    /// Another attempt may succeed.
+    Retriable,
+    /// The volume cannot have this size.
+    Infeasible,
+}
+
+/// Reports one attempt to expand a pod's volume, in events and in the claim's status.
+pub(super) struct Expansion<'a> {
+    pub(super) client: &'a Client,
+    pub(super) events: &'a Events,
+    pub(super) pod: &'a Pod,
+    /// The PersistentVolume's name.
+    pub(super) volume: &'a str,
+    pub(super) claim: PersistentVolumeClaim,
+    pub(super) plan: Plan,
+}
+
+impl Expansion<'_> {
+    pub(super) fn reject_read_only(&self) {
+        self.record(
+            EventType::Warning,
+            "FileSystemResizeFailed",
+            "failed",
+            "requested read-only file system",
+        );
+    }
+
+    pub(super) async fn begin(&mut self) -> Result<()> {
+        if state(&self.claim) == Some(PENDING) {
+            self.patch(json!({"allocatedResourceStatuses": {STORAGE: IN_PROGRESS}})).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn fail(mut self, failure: Failure, error: &str) -> Result<()> {
+        self.record(EventType::Warning, "VolumeResizeFailed", "failed", &format!(": {error}"));
+        if failure != Failure::Uncertain {
+            self.patch(failed(&self.claim, failure, error, Timestamp::now())).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn finish(mut self, node: &str) -> Result<()> {
+        self.patch(finished(&self.claim, &self.plan.size)).await?;
+        self.record(EventType::Normal, "FileSystemResizeSuccessful", "succeeded", node);
+        Ok(())
+    }
+
+    fn record(&self, kind: EventType, reason: &str, outcome: &str, detail: &str) {
+        let message = format!("MountVolume.NodeExpandVolume {outcome} for volume {:?} {detail}", self.volume);
+        self.events.about(reference(self.pod), kind, reason, message.clone());
+        self.events.about(reference(&self.claim), kind, reason, message);
+    }
+
+    async fn patch(&mut self, status: Value) -> Result<()> {
+        if !self.plan.updates_claim {
+            return Ok(());
+        }
+
+        let key = self.claim.key();
+        let patch =
+            json!({"metadata": {"resourceVersion": self.claim.metadata.resource_version}, "status": status});
+        let patched = self.client.api().patch_status(&key, PatchKind::Merge, &patch).await;
+        self.claim = patched.context(format!("cannot update the status of PVC {key}"))?;
+        Ok(())
+    }
+}
+
+/// Decides whether to expand the volume. `capacity` is the PersistentVolume's; `done` is the size that needs no
+/// expansion for this pod.
 pub(super) fn plan(claim: &PersistentVolumeClaim, capacity: &Quantity, done: i64) -> Option<Plan> {
     let status = claim.status.as_ref()?;
     let allocated = storage(&status.allocated_resources);
@@ -49,7 +123,7 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, capacity: &Quantity, done: i64
 }
 
 /// The status patch after a successful expansion.
-pub(super) fn finished(claim: &PersistentVolumeClaim, size: &Quantity) -> Value {
+fn finished(claim: &PersistentVolumeClaim, size: &Quantity) -> Value {
     let kept: Vec<_> = conditions(claim).filter(|one| !CONDITIONS.contains(&one.type_.as_str())).collect();
     let mut states = claim.status.as_ref().and_then(|status| status.allocated_resource_statuses.clone());
     states.iter_mut().for_each(|states| _ = states.remove(STORAGE));
@@ -61,7 +135,7 @@ pub(super) fn finished(claim: &PersistentVolumeClaim, size: &Quantity) -> Value 
 }
 
 /// The status patch after a final error.
-pub(super) fn failed(claim: &PersistentVolumeClaim, error: &CallError, now: Timestamp) -> Value {
+fn failed(claim: &PersistentVolumeClaim, failure: Failure, error: &str, now: Timestamp) -> Value {
     let since =
         conditions(claim).find(|one| one.type_ == ERROR).and_then(|one| one.last_transition_time.clone());
     let condition = PersistentVolumeClaimCondition {
@@ -73,9 +147,7 @@ pub(super) fn failed(claim: &PersistentVolumeClaim, error: &CallError, now: Time
     };
     let all: Vec<_> = conditions(claim).filter(|one| one.type_ != ERROR).chain([&condition]).collect();
     let mut status = json!({"conditions": all});
-    if state(claim).is_some()
-        && matches!(error.code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound)
-    {
+    if state(claim).is_some() && failure == Failure::Infeasible {
         status["allocatedResourceStatuses"] = json!({STORAGE: "NodeResizeInfeasible"});
     }
     status
@@ -85,12 +157,17 @@ fn conditions(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &Persistent
     claim.status.iter().flat_map(|status| status.conditions.iter().flatten())
 }
 
-pub(super) fn state(claim: &PersistentVolumeClaim) -> Option<&str> {
+fn state(claim: &PersistentVolumeClaim) -> Option<&str> {
     storage(&claim.status.as_ref()?.allocated_resource_statuses).map(String::as_str)
 }
 
 pub(super) fn storage<T>(resources: &Option<BTreeMap<String, T>>) -> Option<&T> {
     resources.as_ref()?.get(STORAGE)
+}
+
+/// The capacity in the claim's status.
+pub(super) fn shown_bytes(claim: &PersistentVolumeClaim) -> i64 {
+    claim.status.as_ref().and_then(|status| storage(&status.capacity)).map_or(0, bytes)
 }
 
 pub(super) fn bytes(quantity: &Quantity) -> i64 {
