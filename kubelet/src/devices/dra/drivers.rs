@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use http::Request;
 use parking_lot::Mutex;
 use process::Backoff;
 use proto::dra_health::dra_resource_health_client::DraResourceHealthClient;
@@ -14,8 +15,10 @@ use proto::dra_health::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tower::util::MapRequest;
 use tracing::{debug, info, warn};
 
 use super::claims::Device;
@@ -24,7 +27,9 @@ use crate::host::grpc;
 use crate::plugins::{Handler, Plugin};
 use crate::spec::budget::truncated;
 
-const SERVICE: &str = "v1.DRAPlugin";
+const V1: &str = "v1.DRAPlugin";
+/// Has the messages of v1, except for one optional field of a response.
+const V1BETA1: &str = "v1beta1.DRAPlugin";
 /// A driver that is back within this time, as in an update of its DaemonSet, keeps its ResourceSlices.
 const WIPE_DELAY: Duration = Duration::from_secs(30);
 /// The interval between checks of a driver's socket, and between attempts to watch its health.
@@ -36,6 +41,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_HEALTH_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The API's limit for a health message.
 const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Adapts a request of v1 to the service that a driver has registered.
+type Adapter = fn(Request<Body>) -> Request<Body>;
 
 /// The registered drivers by name. Each has a task that supervises it and finally removes it.
 #[derive(Default)]
@@ -58,19 +66,21 @@ struct Report {
 
 impl Drivers {
     /// A channel to the newest instance of the driver that listens.
-    pub(super) async fn connect(&self, name: &str) -> Result<Channel, String> {
-        let socket =
-            self.live_socket(name).await.ok_or_else(|| format!("DRA driver {name} is not registered"))?;
-        Ok(grpc::connect(&socket))
+    pub(super) async fn connect(&self, name: &str) -> Result<MapRequest<Channel, Adapter>, String> {
+        let plugin =
+            self.live_instance(name).await.ok_or_else(|| format!("DRA driver {name} is not registered"))?;
+        let has_v1 = plugin.versions.iter().any(|service| service == V1);
+        let adapter: Adapter = if has_v1 { std::convert::identity } else { to_v1beta1 };
+        Ok(MapRequest::new(grpc::connect(&plugin.endpoint), adapter))
     }
 
-    /// The newest socket of the driver that accepts connections: a killed driver leaves its sockets behind.
-    async fn live_socket(&self, name: &str) -> Option<PathBuf> {
-        let sockets: Vec<_> =
-            self.0.lock().get(name)?.instances.iter().map(|(one, _)| one.endpoint.clone()).collect();
-        for socket in sockets.into_iter().rev() {
-            if UnixStream::connect(&socket).await.is_ok() {
-                return Some(socket);
+    /// The newest instance of the driver that accepts connections: a killed driver leaves its sockets behind.
+    async fn live_instance(&self, name: &str) -> Option<Plugin> {
+        let plugins: Vec<_> =
+            self.0.lock().get(name)?.instances.iter().map(|(plugin, _)| plugin.clone()).collect();
+        for plugin in plugins.into_iter().rev() {
+            if UnixStream::connect(&plugin.endpoint).await.is_ok() {
+                return Some(plugin);
             }
         }
         None
@@ -113,6 +123,11 @@ impl Drivers {
     }
 }
 
+fn to_v1beta1(mut request: Request<Body>) -> Request<Body> {
+    *request.uri_mut() = request.uri().path().replace(V1, V1BETA1).parse().expect("a gRPC path is a URI");
+    request
+}
+
 fn shown(device: &DeviceHealth) -> (&'static str, Option<String>) {
     let health = match device.health() {
         HealthStatus::Healthy => "Healthy",
@@ -131,9 +146,9 @@ impl Handler for DraDrivers {
     fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let Plugin { name, endpoint: socket, versions: services, socket: _ } = plugin;
-            if !services.iter().any(|service| service == SERVICE) {
+            if !services.iter().any(|service| service == V1 || service == V1BETA1) {
                 return Err(format!(
-                    "none of services supported by the plugin ({services:?}) are supported by the kubelet ([{SERVICE:?}])"
+                    "none of services supported by the plugin ({services:?}) are supported by the kubelet ([{V1:?} {V1BETA1:?}])"
                 ));
             }
             info!(driver = name, socket = %socket.display(), "DRA driver registered");
@@ -197,7 +212,7 @@ impl DraDrivers {
             if self.0.drivers.drop_reports(&name, |report| report.expires <= Instant::now()) {
                 self.0.wake_pods_with_claims();
             }
-            if self.0.drivers.live_socket(&name).await.is_some() {
+            if self.0.drivers.live_instance(&name).await.is_some() {
                 last_seen = Some(Instant::now());
             } else if last_seen.is_some_and(|seen| seen.elapsed() >= WIPE_DELAY + CHECK_INTERVAL) {
                 match self.delete_slices(&name).await {
@@ -219,7 +234,7 @@ impl DraDrivers {
     async fn delete_slices(&self, name: &str) -> Result<(), client::Error> {
         let Some(api) = &self.0.api else { return Ok(()) };
         for slice in api.slices().await?.iter().filter(|slice| slice.spec.driver == name) {
-            if self.0.drivers.live_socket(name).await.is_none() {
+            if self.0.drivers.live_instance(name).await.is_none() {
                 info!(
                     driver = name,
                     slice = slice.metadata.name,

@@ -248,3 +248,27 @@ async fn only_the_slices_of_a_driver_that_stays_away_are_deleted() {
     tokio::time::pause();
     eventually(|| world.0.lock().slices.is_empty()).await;
 }
+
+#[tokio::test]
+async fn a_driver_may_serve_only_v1beta1() {
+    let host = Host::new();
+    let driver = FakeDriver::default();
+    let devices = driver.kubelet(&host, "1").await;
+    let to_v1 = |mut request: axum::extract::Request| {
+        *request.uri_mut() = request.uri().path().replace("v1beta1", "v1").parse().unwrap();
+        request
+    };
+    let service = tower::util::MapRequest::new(DraPluginServer::new(driver.clone()), to_v1);
+    let router = Announcement(["DRAPlugin", DRIVER, "v1beta1.DRAPlugin"])
+        .routes()
+        .add_service(DraResourceHealthServer::new(driver.clone()))
+        .into_axum_router()
+        .route_service("/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin/{method}", service);
+    let _server = host.serve("plugins_registry/dra.sock", router.into());
+    registered(&devices).await;
+
+    driver.allocate("u1", "", &["p"]);
+    devices.prepare(&claimant(&host, "p", "resourceClaimName")).await.unwrap();
+    devices.release("p").await.unwrap();
+    assert_eq!(driver.calls(), ["prepare u1", "unprepare u1"]);
+}
