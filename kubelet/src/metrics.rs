@@ -35,6 +35,10 @@ metrics! {
     STARTED_PODS: IntCounter = register_int_counter!("kubelet_started_pods_total", "Attempts to create a pod sandbox.");
     STARTED_PODS_ERRORS: IntCounter =
         register_int_counter!("kubelet_started_pods_errors_total", "Failed attempts to create a pod sandbox.");
+    STARTED_USER_NAMESPACED_PODS: IntCounter =
+        register_int_counter!("kubelet_started_user_namespaced_pods_total", "Attempts to start a pod in a user namespace.");
+    STARTED_USER_NAMESPACED_PODS_ERRORS: IntCounter = register_int_counter!(
+        "kubelet_started_user_namespaced_pods_errors_total", "Failed attempts to start a pod in a user namespace.");
     STARTED: IntCounterVec =
         register_int_counter_vec!("kubelet_started_containers_total", "Attempts to start a container.", &["container_type"]);
     STARTED_ERRORS: IntCounterVec = register_int_counter_vec!(
@@ -71,4 +75,16 @@ metrics! {
         register_int_gauge!("kubelet_certificate_manager_client_ttl_seconds", "Time until the client certificate expires.");
     CERTIFICATE_ERRORS: IntCounter = register_int_counter!(
         "kubelet_certificate_manager_client_expiration_renew_errors", "Failed renewals of the client certificate.");
+}
+
+/// Exports the counters of pod starts at zero, so that their first increase can be measured.
+pub(crate) fn register_start_counters() {
+    for counter in [
+        &STARTED_PODS,
+        &STARTED_PODS_ERRORS,
+        &STARTED_USER_NAMESPACED_PODS,
+        &STARTED_USER_NAMESPACED_PODS_ERRORS,
+    ] {
+        LazyLock::force(counter);
+    }
 }

@@ -30,7 +30,7 @@ pub(super) fn get_or_allocate(shared: &Shared, pod: &Pod) -> io::Result<Option<U
     if spec::of(pod).host_users != Some(false) {
         return Ok(None);
     }
-    let host_id = allocate(&shared.settings.pod_directory(pod.uid()), Path::new("/etc"))?;
+    let host_id = allocate(&shared.settings.pod_directory(pod.uid()), Path::new("/etc"), rand::random())?;
     let ids = vec![IdMapping { host_id, container_id: 0, length: IDS_PER_POD }];
     Ok(Some(UserNamespace { mode: NamespaceMode::Pod as i32, uids: ids.clone(), gids: ids }))
 }
@@ -45,8 +45,9 @@ pub(super) fn check_support(shared: &Shared, pod: &Pod, handler: &str) -> Result
     Err(format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces"))
 }
 
-/// The first host ID of the pod that has this directory.
-fn allocate(directory: &Path, etc: &Path) -> io::Result<u32> {
+/// The first host ID of the pod that has this directory. `random` selects a new range, so that a pod is unlikely to
+/// own the files that a deleted pod, or one on another node, has left.
+fn allocate(directory: &Path, etc: &Path, random: u16) -> io::Result<u32> {
     let _allocating = ALLOCATING.lock();
     if let Some(first) = recorded(directory)? {
         return Ok(first);
@@ -59,7 +60,9 @@ fn allocate(directory: &Path, etc: &Path) -> io::Result<u32> {
         }
     }
     let ids = available(etc)?;
-    let first = ids.clone().step_by(IDS_PER_POD as usize).find(|first| !used.contains(first));
+    let ranges = ids.clone().step_by(IDS_PER_POD as usize);
+    let free = Vec::from_iter(ranges.filter(|first| !used.contains(first)));
+    let first = usize::from(random).checked_rem(free.len()).map(|index| free[index]);
     let first = first.ok_or_else(|| io::Error::other(format!("all IDs in {ids:?} belong to other pods")))?;
     let ids = json!([{"hostId": first, "containerId": 0, "length": IDS_PER_POD}]);
     checkpoint::save(&directory.join(FILE), json!({"uidMappings": ids, "gidMappings": ids}), true)
@@ -118,7 +121,7 @@ mod tests {
         let (pods, etc) =
             (tempfile::tempdir().unwrap(), etc("kubelet:131072:131072", "kubelet:131072:131072"));
         let first =
-            |uid: &str| allocate(&pods.path().join(uid), etc.path()).map_err(|error| error.to_string());
+            |uid: &str| allocate(&pods.path().join(uid), etc.path(), 0).map_err(|error| error.to_string());
         assert_eq!([first("a"), first("b"), first("a")], [Ok(131_072), Ok(196_608), Ok(131_072)]);
         assert!(first("c").unwrap_err().contains("belong to other pods"));
         std::fs::remove_file(pods.path().join("a").join(FILE)).unwrap();
@@ -139,5 +142,13 @@ mod tests {
         ] {
             assert_eq!(available(etc(subuid, subgid).path()).ok(), expected, "{subuid}");
         }
+    }
+
+    #[test]
+    fn the_random_number_selects_among_the_free_ranges() {
+        let pods = tempfile::tempdir().unwrap();
+        let etc = etc("kubelet:65536:196608", "kubelet:65536:196608");
+        let first = |uid| allocate(&pods.path().join(uid), etc.path(), 2).unwrap();
+        assert_eq!(["a", "b", "c"].map(first), [196_608, 65_536, 131_072]);
     }
 }

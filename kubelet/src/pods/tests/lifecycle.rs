@@ -308,3 +308,13 @@ async fn a_rule_restarts_all_containers_in_place_even_across_a_kubelet_restart()
         assert_eq!((node.is_ready(), node.called("sandbox"), node.called("exec hook")), (true, 1, 0));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_gets_no_user_namespace_is_counted() {
+    use crate::metrics::{STARTED_USER_NAMESPACED_PODS, STARTED_USER_NAMESPACED_PODS_ERRORS};
+
+    let counters = [&STARTED_USER_NAMESPACED_PODS, &STARTED_USER_NAMESPACED_PODS_ERRORS];
+    let before = counters.map(|counter| counter.get());
+    Node::running(json!({"containers": [container("a", json!({}))], "hostUsers": false})).await;
+    assert!(counters.iter().zip(before).all(|(counter, before)| counter.get() > before));
+}

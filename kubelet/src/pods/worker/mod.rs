@@ -342,8 +342,16 @@ impl PodWorker {
         if let Err(retry_at) = self.prepare(pod, observed).await {
             return Ok(Next::Wait(Some(retry_at)));
         }
-        self.execute_plan(pod, observed, plan).await?;
-        Ok(Next::Now)
+
+        let creates_user_namespace = plan.create_sandbox.is_some() && spec::of(pod).host_users == Some(false);
+        let executed = self.execute_plan(pod, observed, plan).await;
+        if creates_user_namespace {
+            // A runtime may reject the ID mappings only when it creates a container.
+            let has_failed = executed.is_err() || !self.failures.is_empty();
+            metrics::STARTED_USER_NAMESPACED_PODS.inc();
+            metrics::STARTED_USER_NAMESPACED_PODS_ERRORS.inc_by(has_failed.into());
+        }
+        executed.map(|()| Next::Now)
     }
 
     /// Removes the starts that are in back-off from the plan. Returns when the first of them is due.
