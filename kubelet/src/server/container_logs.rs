@@ -10,17 +10,18 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
 
 use super::{HttpError, ServerState, TargetPath};
 use crate::cri::logs::line::Stream;
-use crate::cri::logs::read::{LogOptions, send};
+use crate::cri::logs::read::{LogOptions, open, send};
 use crate::cri::message::ContainerState;
 use crate::cri::observed::{Instance, RunState};
 use crate::cri::{Runtime, container_status};
@@ -80,7 +81,7 @@ pub(crate) async fn get(
     let previous = is_true(options.previous.as_ref());
     let instance = select_instance(&pod, observed.containers, &path.container, previous)
         .ok_or_else(|| HttpError(StatusCode::BAD_REQUEST, no_log_message(&pod, &path.container, previous)))?;
-    Ok(stream(runtime, instance, options.log_options()))
+    stream(runtime, instance, options.log_options()).await
 }
 
 /// The newest instance of a container or the one before it. One that has ended and waits to be started
@@ -120,22 +121,31 @@ fn no_log_message(pod: &Pod, container: &str, previous: bool) -> String {
     format!("container {container:?} in pod {name:?} is waiting to start: {why}")
 }
 
-fn stream(runtime: Arc<dyn Runtime>, instance: Instance, wanted: LogOptions) -> Response {
-    let (sender, receiver) = mpsc::channel::<Bytes>(MAX_BUFFERED_CHUNKS);
+async fn stream(
+    runtime: Arc<dyn Runtime>,
+    instance: Instance,
+    wanted: LogOptions,
+) -> Result<Response, HttpError> {
     let ended = Arc::new(AtomicBool::new(!wanted.follow || instance.has_exited()));
-    let watcher = AbortOnDropHandle::new(tokio::spawn(until_ended(runtime, instance.id, ended.clone())));
-    let path = PathBuf::from(&instance.log_path);
-    let reader = AbortOnDropHandle::new(tokio::spawn(async move {
-        if let Err(error) = send(path, &wanted, &sender, || ended.load(Ordering::Relaxed)).await {
-            let _ = sender.send(format!("unable to read the log: {error}\n").into()).await;
-        }
-    }));
+    let reader = open(PathBuf::from(&instance.log_path), wanted).await.map_err(|error| {
+        HttpError(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("unable to read the log {}: {error}", instance.log_path),
+        )
+    })?;
+
     // Both tasks live as long as the body is read.
-    let parts = ReceiverStream::new(receiver).map(move |part| {
-        let _ = (&watcher, &reader);
-        Ok::<_, std::io::Error>(part)
-    });
-    ([(header::CONTENT_TYPE, "text/plain")], Body::from_stream(parts)).into_response()
+    let (sender, receiver) = mpsc::channel::<Bytes>(MAX_BUFFERED_CHUNKS);
+    let sent = AbortOnDropHandle::new(tokio::spawn(async move {
+        let _watcher = AbortOnDropHandle::new(tokio::spawn(until_ended(runtime, instance.id, ended.clone())));
+        let sent = send(reader, &sender, || ended.load(Ordering::Relaxed)).await;
+        sent.inspect_err(|error| warn!(log = instance.log_path, %error, "cannot send a container's log"))
+    }));
+
+    // An error aborts the response, so that the client cannot take a part of the log for all of it.
+    let end = sent.map(|sent| sent?.map(|()| Bytes::new())).into_stream();
+    let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok).chain(end));
+    Ok(([(header::CONTENT_TYPE, "text/plain")], body).into_response())
 }
 
 /// Sets `ended` once the container is no longer running.
@@ -196,5 +206,22 @@ mod tests {
         let pod = json!({"metadata": {"name": "p"}, "status": {"ephemeralContainerStatuses": statuses}});
         let message = no_log_message(&serde_json::from_value(pod).unwrap(), "debug", false);
         assert!(message.ends_with("waiting to start: image can't be pulled"), "{message}");
+    }
+
+    #[tokio::test]
+    async fn a_log_that_cannot_be_read_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("0.log"), "2026-01-01T00:00:00Z stdout F a\n").unwrap();
+        let get = async |name: &str| {
+            let log_path = directory.path().join(name).display().to_string();
+            let instance = Instance { log_path, ..Instance::just_started("1", "c", "s") };
+            let runtime = Arc::new(crate::cri::tests::fake::FakeRuntime::default());
+            let response = stream(runtime, instance, LogOptions::default()).await.into_response();
+            (response.status(), axum::body::to_bytes(response.into_body(), usize::MAX).await.ok())
+        };
+
+        assert_eq!(get("0.log").await, (StatusCode::OK, Some("a\n".into())));
+        assert_eq!(get("missing").await.0, StatusCode::INTERNAL_SERVER_ERROR);
+        assert_eq!(get(".").await, (StatusCode::OK, None), "a directory opens, but reading it fails");
     }
 }

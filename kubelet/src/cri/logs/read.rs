@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Take};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::sync::mpsc;
 
 use super::line::{Line, Stream};
 use super::rotate;
+use crate::host::files::optional;
 
 /// How much is read at once, forwards and backwards.
 const CHUNK: usize = 64 << 10;
@@ -35,20 +37,22 @@ pub(crate) struct LogOptions {
     pub(crate) stream: Option<Stream>,
 }
 
+/// Opens a log for [`send`].
+pub(crate) async fn open(path: PathBuf, wanted: LogOptions) -> io::Result<Reader> {
+    tokio::task::spawn_blocking(move || Reader::open(&path, wanted)).await?
+}
+
 /// Sends the wanted part of a log as it is now or, when following, until `ended` says that the container
 /// has ended and everything was read. Holds no thread while it waits for the container or the client.
 pub(crate) async fn send(
-    path: PathBuf,
-    wanted: &LogOptions,
+    mut reader: Reader,
     out: &mpsc::Sender<Bytes>,
     ended: impl Fn() -> bool,
 ) -> io::Result<()> {
-    let options = wanted.clone();
-    let mut reader = tokio::task::spawn_blocking(move || Reader::open(&path, options)).await??;
-    let mut left = wanted.limit.unwrap_or(u64::MAX);
+    let mut left = reader.wanted.limit.unwrap_or(u64::MAX);
     while left > 0 && !out.is_closed() {
         // Asked before the read, so that the read sees all that the container wrote.
-        let is_last = !wanted.follow || ended();
+        let is_last = !reader.wanted.follow || ended();
         let part;
         (part, reader) = tokio::task::spawn_blocking(move || (reader.read(), reader)).await?;
         match part? {
@@ -79,7 +83,7 @@ pub(crate) fn last_lines(path: &str, lines: usize, bytes: usize) -> String {
 }
 
 /// A position in a log. Its methods block.
-struct Reader {
+pub(crate) struct Reader {
     path: PathBuf,
     wanted: LogOptions,
     /// Unless following, it ends where the log ended when it was opened.
@@ -120,7 +124,7 @@ impl Reader {
             self.file = newer.take(u64::MAX);
             self.rest.clear();
         } else {
-            self.newer = self.wanted.follow.then(|| self.replacement()).flatten();
+            self.newer = if self.wanted.follow { self.successor()? } else { None };
             return Ok(None);
         }
         Ok(Some(shown))
@@ -152,10 +156,28 @@ impl Reader {
         self.mid_line = line.partial;
     }
 
-    /// The file that has taken the log's place, if it was rotated.
-    fn replacement(&self) -> Option<File> {
-        let newer = File::open(&self.path).ok()?;
-        (newer.metadata().ok()?.ino() != self.file.get_ref().metadata().ok()?.ino()).then_some(newer)
+    /// The file that continues the open one, if the log was rotated. A slow reader may be several files behind.
+    fn successor(&self) -> io::Result<Option<File>> {
+        let file = self.file.get_ref();
+        // Opened before the rotated files are listed, so that a rotation in between skips none.
+        let newest = optional(File::open(&self.path))?;
+        if let Some(newest) = &newest
+            && newest.metadata()?.ino() == file.metadata()?.ino()
+        {
+            return Ok(None);
+        }
+
+        let name = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+        if !rotate::is_rotated(&self.path, &name) {
+            return Ok(newest);
+        }
+        let next = rotate::rotated_after(&self.path, &name);
+        if file.metadata()?.nlink() == 0 {
+            return Err(io::Error::other(
+                "rotated files of the log were deleted before the client had read them",
+            ));
+        }
+        Ok(next.map(File::open).transpose()?.or(newest))
     }
 }
 
@@ -194,7 +216,7 @@ mod tests {
     fn shown(file: &tempfile::NamedTempFile, wanted: &LogOptions) -> String {
         let (sender, mut receiver) = mpsc::channel(16);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        runtime.block_on(send(file.path().to_owned(), wanted, &sender, || true)).unwrap();
+        runtime.block_on(send(Reader::open(file.path(), wanted.clone()).unwrap(), &sender, || true)).unwrap();
         drop(sender);
         let mut text = Vec::new();
         while let Ok(part) = receiver.try_recv() {
@@ -259,7 +281,7 @@ mod tests {
         runtime.enable_time().max_blocking_threads(1).build().unwrap().block_on(async {
             let (sender, mut receiver) = mpsc::channel(1);
             let wanted = LogOptions { follow: true, ..LogOptions::default() };
-            let follow = || send(file.path().to_owned(), &wanted, &sender, || false);
+            let follow = || send(Reader::open(file.path(), wanted.clone()).unwrap(), &sender, || false);
             let client = async move { Ok([receiver.recv().await.unwrap(), receiver.recv().await.unwrap()]) };
             assert_eq!(tokio::try_join!(client, follow(), follow()).unwrap().0, ["a\n", "a\n"]);
         });
@@ -276,5 +298,30 @@ mod tests {
         }
         assert!(all == format!("{text}end\n").as_bytes());
         assert_eq!(last_lines(file.path().to_str().unwrap(), 80, 6), "xxend\n");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_that_is_several_rotations_behind_gets_every_line_or_an_error() {
+        for (deleted, expected, is_complete) in [(0, "0\n1\n2\n3\n", true), (2, "0\n", false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("0.log");
+            let rotated = |index| directory.path().join(format!("0.log.20260101-00000{index}"));
+            let write =
+                |index| std::fs::write(&path, format!("2026-01-01T00:00:00Z stdout F {index}\n")).unwrap();
+            write(0);
+            let reader = Reader::open(&path, LogOptions { follow: true, ..LogOptions::default() }).unwrap();
+            for index in 0..3 {
+                std::fs::rename(&path, rotated(index)).unwrap();
+                write(index + 1);
+            }
+            (0..deleted).for_each(|index| std::fs::remove_file(rotated(index)).unwrap());
+
+            let (sender, mut receiver) = mpsc::channel(16);
+            assert_eq!(send(reader, &sender, || true).await.is_ok(), is_complete);
+            assert_eq!(
+                Vec::from_iter(std::iter::from_fn(|| receiver.try_recv().ok()).flatten()),
+                expected.as_bytes()
+            );
+        }
     }
 }

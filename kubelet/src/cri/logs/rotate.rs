@@ -55,6 +55,16 @@ pub(super) fn newest_rotated(log: &Path) -> Option<PathBuf> {
     excess_files(log, 1).pop()
 }
 
+/// Whether `file` has the name of one of the log's rotated files.
+pub(super) fn is_rotated(log: &Path, file: &Path) -> bool {
+    file.file_stem() == log.file_name()
+}
+
+/// The file that the log was moved to next after `file`.
+pub(super) fn rotated_after(log: &Path, file: &Path) -> Option<PathBuf> {
+    excess_files(log, 1).into_iter().find(|next| is_rotated(log, next) && next.file_name() > file.file_name())
+}
+
 /// Removes a log with all its rotated files.
 pub(crate) fn remove(log: &Path) {
     for file in excess_files(log, 1).iter().map(PathBuf::as_path).chain([log]) {
