@@ -10,6 +10,7 @@ pub(crate) mod mounts;
 pub(crate) mod oom;
 pub(crate) mod pidfd;
 pub(crate) mod selinux;
+pub(crate) mod sock_diag;
 pub(crate) mod tree;
 pub(crate) mod tunables;
 pub(crate) mod watchdog;

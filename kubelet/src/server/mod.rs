@@ -6,7 +6,6 @@ mod cadvisor;
 mod checkpoint;
 mod container_logs;
 mod exposition;
-mod idle;
 mod journal;
 mod log_query;
 mod network;
@@ -19,7 +18,6 @@ mod stats;
 mod streaming;
 mod tls;
 mod traces;
-mod translate;
 mod volume_metrics;
 
 use std::net::SocketAddr;
@@ -114,6 +112,8 @@ pub(crate) async fn serve(
     health: Health,
     drain: &Drain,
 ) -> anyhow::Result<()> {
+    crate::metrics::register_start_counters();
+
     let address = SocketAddr::new(settings.address, settings.port);
     let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     let server = server.with_tls(tls::server(settings)?);

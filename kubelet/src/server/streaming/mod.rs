@@ -1,19 +1,23 @@
 //! Exec, attach and port-forward. The runtime's streaming server does the work; the kubelet proxies the connection,
 //! or translates it with [`translate`].
 
+mod idle;
+mod runtime_socket;
+mod spdy_status;
+mod translate;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tracing::debug;
 
-use super::idle::IdleTimeout;
-use super::translate::{self, Streams};
 use super::{HttpError, ServerState, TargetPath};
 use crate::cri::message::{AttachRequest, ExecRequest, ExecSyncRequest, PortForwardRequest};
+use idle::IdleTimeout;
+use translate::Streams;
 
 type Parameters = Query<Vec<(String, String)>>;
 
@@ -130,8 +134,7 @@ async fn proxy_stream(
     let url: Uri = url.parse().map_err(|error| bad(&error))?;
     let authority = url.authority().ok_or_else(|| bad(&"its URL has no host"))?.clone();
     let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
-    let stream = TcpStream::connect(&address).await.map_err(|error| bad(&error))?;
-    let _ = stream.set_nodelay(true);
+    let (stream, peer) = runtime_socket::connect(&address).await.map_err(|error| bad(&error))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| bad(&error))?;
     state.drain.spawn_until_drain("runtime stream", async move {
@@ -154,24 +157,30 @@ async fn proxy_stream(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(Body::new).into_response());
     }
+
     let runtime = hyper::upgrade::on(&mut response);
     let idle = state.pods.shared().settings.hardening.streaming_connection_idle_timeout;
-    if let Some((streams, headers)) = translation {
-        state.drain.spawn_until_drain("stream", async move {
-            let ended = Box::pin(translate::serve(client, runtime, streams, idle)).await;
-            debug!(?ended, "stream ended");
-        });
-        return Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response());
-    }
+    let (translated, websocket_headers) = translation.unzip();
+    let expects_status = spdy_status::is_expected(response.headers());
+    let session = Box::pin(async move {
+        let (client, runtime) = tokio::try_join!(client, runtime).map_err(std::io::Error::other)?;
+        let mut client = IdleTimeout::new(TokioIo::new(client), idle);
+        let mut runtime = runtime_socket::guard(TokioIo::new(runtime), peer);
+        if let Some(streams) = translated {
+            return translate::serve(client, runtime, streams).await;
+        }
+        if expects_status {
+            spdy_status::require(&mut client, &mut runtime).await?;
+        }
+        tokio::io::copy_bidirectional(&mut client, &mut runtime).await.map(drop)
+    });
     state.drain.spawn_until_drain("stream", async move {
-        let joined = async {
-            let (client, runtime) = tokio::try_join!(client, runtime)?;
-            let mut client = IdleTimeout::new(TokioIo::new(client), idle);
-            let copied = tokio::io::copy_bidirectional(&mut client, &mut TokioIo::new(runtime)).await;
-            Ok::<_, hyper::Error>(copied)
-        };
-        let ended = joined.await;
+        let ended = session.await;
         debug!(?ended, "stream ended");
     });
+
+    if let Some(headers) = websocket_headers {
+        return Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response());
+    }
     Ok(response.map(|_| Body::empty()))
 }
