@@ -88,10 +88,14 @@ async fn relay(client: impl AsyncRead + AsyncWrite + Unpin, server: impl AsyncRe
     };
     let outbound = async {
         let mut chunks = ReaderStream::with_capacity(from_server, READ_BYTES);
-        while let Some(Ok(data)) = chunks.next().await {
-            to_client.send(Message::Binary(data)).await?;
-        }
-        to_client.send(Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))).await
+        let code = loop {
+            match chunks.next().await {
+                Some(Ok(data)) => to_client.send(Message::Binary(data)).await?,
+                Some(Err(_)) => break CloseCode::Error,
+                None => break CloseCode::Normal,
+            }
+        };
+        to_client.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await
     };
     tokio::select! {
         _ = inbound => {}
@@ -121,5 +125,15 @@ mod tests {
             assert!(matches!(last, Message::Close(Some(frame)) if frame.code == CloseCode::Normal));
         };
         tokio::join!(relay(near, far), peers);
+    }
+
+    #[tokio::test]
+    async fn a_broken_connection_to_the_kubelet_is_no_normal_close() {
+        let (client, near) = duplex(64);
+        let reset = futures_util::stream::iter([Err::<&[u8], _>(std::io::ErrorKind::ConnectionReset)]);
+        relay(near, tokio::io::join(tokio_util::io::StreamReader::new(reset), tokio::io::sink())).await;
+
+        let last = WebSocketStream::from_raw_socket(client, Role::Client, None).await.next().await;
+        assert!(matches!(last, Some(Ok(Message::Close(Some(frame)))) if frame.code == CloseCode::Error));
     }
 }

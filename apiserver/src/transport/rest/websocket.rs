@@ -1,5 +1,7 @@
 //! WebSockets for watches and logs, and the bearer token subprotocol of browsers, which cannot set headers.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::response::Response;
 use base64::Engine;
@@ -13,8 +15,8 @@ use process::{Drain, contained};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::protobuf::WATCH_MEDIA_TYPE;
 use crate::egress::headers::{switch_to_websocket, tokens};
@@ -28,6 +30,8 @@ const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 const MAX_CLIENT_MESSAGE_BYTES: usize = 4 << 10;
 /// Bytes of an incomplete watch event at which the WebSocket is closed.
 const MAX_PARTIAL_EVENT_BYTES: usize = 16 << 20;
+/// How long a client may take to read the end of a log from the socket buffers.
+const LOG_LINGER: Duration = Duration::from_secs(600);
 
 /// A request to stream the response over a WebSocket.
 pub(super) struct WebSocketUpgrade {
@@ -155,6 +159,7 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
         .max_frame_size(Some(MAX_CLIENT_MESSAGE_BYTES));
     let mut socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(limits)).await;
     let (mut chunks, mut partial) = (body.into_data_stream(), Vec::new());
+    let mut failure = None;
     while partial.len() < MAX_PARTIAL_EVENT_BYTES {
         let chunk = tokio::select! {
             chunk = chunks.next() => chunk,
@@ -164,7 +169,11 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
                 _ => break,
             },
         };
-        let Some(Ok(chunk)) = chunk else { break };
+        let Some(chunk) = chunk else { break };
+        let Ok(chunk) = chunk else {
+            failure = Some(CloseFrame { code: CloseCode::Error, reason: "the response broke off".into() });
+            break;
+        };
         // Bypasses the library's write buffer, which would copy the message and keep that capacity.
         let write = async {
             socket.flush().await.ok()?;
@@ -181,11 +190,19 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
             return;
         }
     }
-    let _ = socket.close(None).await;
+    let _ = socket.close(failure).await;
+
+    // A ping that reached a closed socket would discard the lines that are still under way. A watch is resumed.
+    if matches!(form, Form::Binary | Form::Base64) {
+        let closed = async { while let Some(Ok(_)) = socket.next().await {} };
+        let _ = tokio::time::timeout(LOG_LINGER, closed).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio_tungstenite::tungstenite::Message;
+
     use super::*;
 
     fn offered(names: &str) -> HeaderMap {
@@ -252,8 +269,27 @@ mod tests {
         oldest.await;
         let limits = WebSocketConfig::default().max_frame_size(None);
         let mut client = WebSocketStream::from_raw_socket(client, Role::Client, Some(limits)).await;
-        let ((), received) = tokio::join!(next, client.next());
+        let ((), received) = tokio::join!(next, async move { client.next().await });
         let received = received.unwrap().unwrap();
         assert!(received.is_binary() && received.into_data() == message);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_reader_gets_the_log_and_learns_whether_it_broke_off() {
+        for (end, expected) in
+            [(None, None), (Some(Err(std::io::Error::other("reset"))), Some(CloseCode::Error))]
+        {
+            let chunks = futures_util::stream::iter([Ok("line")].into_iter().chain(end));
+            let (server, client) = tokio::io::duplex(1 << 10);
+            let read = async {
+                let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+                tokio::time::sleep(Duration::from_secs(100)).await;
+                client.send(Message::Ping(Bytes::new())).await.unwrap();
+                assert_eq!(client.next().await.unwrap().unwrap().into_data(), "line");
+                let Some(Ok(Message::Close(frame))) = client.next().await else { panic!("no close frame") };
+                assert_eq!(frame.map(|frame| frame.code), expected);
+            };
+            tokio::join!(send(server, Form::Binary, Body::from_stream(chunks), 1), read);
+        }
     }
 }
