@@ -12,6 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -186,12 +188,20 @@ async fn forward(
     local: u16,
     remote: u16,
 ) -> Result<()> {
+    reset_on_close(&client, true);
     let connection =
         connect(session, pod).await.map_err(|error| anyhow::anyhow!("lost connection to pod: {error:#}"))?;
     if let Err(error) = splice(client, connection, remote).await {
         eprintln!("an error occurred forwarding {local} -> {remote}: {error:#}");
     }
     Ok(())
+}
+
+/// Until the pod has ended its response, closing the local connection resets it, even if wlctl is killed. Its client
+/// would take an orderly close for the end of the data.
+fn reset_on_close(client: &TcpStream, is_enabled: bool) {
+    // This can fail only for a connection that has ended.
+    _ = setsockopt(client, sockopt::Linger, &linger { l_onoff: is_enabled.into(), l_linger: 0 });
 }
 
 async fn splice(mut client: TcpStream, connection: impl AsyncRead + AsyncWrite, port: u16) -> Result<()> {
@@ -214,7 +224,7 @@ async fn splice(mut client: TcpStream, connection: impl AsyncRead + AsyncWrite, 
                         to_pod.close(data).await?;
                     }
                     Ok(count) => to_pod.send(data, &buffer[..count]).await?,
-                    Err(_) => return Ok(()),
+                    Err(_) => return std::io::Result::Ok(()),
                 },
                 () = tokio::time::sleep(PING_INTERVAL) => to_pod.ping().await?,
             }
@@ -233,11 +243,13 @@ async fn splice(mut client: TcpStream, connection: impl AsyncRead + AsyncWrite, 
             open.retain(|stream| *stream != frame.stream || !frame.is_last);
         }
         ensure!(message.is_empty(), "{}", String::from_utf8_lossy(&message));
+        reset_on_close(to_client.as_ref(), false);
         Ok(())
     };
     tokio::select! {
         ended = down => ended,
-        ended = up => ended,
+        // After a failed write, `down` still delivers what has arrived, and reports how it ended.
+        Ok(()) = up => Ok(()),
     }
 }
 
@@ -281,5 +293,29 @@ mod tests {
         }
         let error = splice(client, connection, 80).await.unwrap_err();
         assert_eq!(error.to_string(), "x".repeat(MAX_ERROR_BYTES));
+    }
+
+    #[tokio::test]
+    async fn the_local_connection_is_reset_unless_the_pod_ended_its_response() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let reset = Err(std::io::ErrorKind::ConnectionReset);
+        for (error, closed, expected) in
+            [("", &[1, 3][..], Ok(4)), ("", &[], reset), ("failed", &[1, 3], reset)]
+        {
+            let mut frames = Vec::new();
+            let mut pod = spdy::Writer::new(&mut frames);
+            pod.send(3, b"data").await.unwrap();
+            pod.send(1, error.as_bytes()).await.unwrap();
+            for stream in closed {
+                pod.close(*stream).await.unwrap();
+            }
+
+            let mut user = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (client, _) = listener.accept().await.unwrap();
+            reset_on_close(&client, true);
+            let ended = splice(client, tokio::io::join(&frames[..], tokio::io::sink()), 80).await;
+            assert_eq!(ended.is_ok(), expected.is_ok());
+            assert_eq!(user.read_to_end(&mut Vec::new()).await.map_err(|error| error.kind()), expected);
+        }
     }
 }

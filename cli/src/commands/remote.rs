@@ -22,6 +22,16 @@ use crate::session::exec::{CLOSE, PROTOCOL_V5, RESIZE, STATUS, STDERR, STDIN, ST
 /// Interval between pings: load balancers close idle connections.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 
+/// The runtime's message about a command that it could not run, such as one that the image lacks.
+#[derive(Debug)]
+struct RuntimeError(String);
+
+impl std::fmt::Display for RuntimeError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
 /// The local ends of a command's streams. Its stderr goes to wlctl's.
 pub(super) struct Streams {
     pub(super) input: Option<Box<dyn AsyncRead + Unpin>>,
@@ -68,6 +78,14 @@ pub(super) async fn run(
     tokio::select! {
         ended = receive(receiver, &mut *output) => ended,
         detached = send(sender, input, tty, protocol, detach) => detached,
+    }
+}
+
+/// Whether a command succeeded. Fails if that is unknown, as after a broken connection.
+pub(super) fn succeeded(ended: Result<()>) -> Result<bool> {
+    match ended {
+        Err(error) if error.is::<ExitCodeError>() || error.is::<RuntimeError>() => Ok(false),
+        ended => ended.map(|()| true),
     }
 }
 
@@ -174,6 +192,7 @@ fn status_to_result(status: &[u8]) -> Result<()> {
     let code = status.item("details.causes", "reason", "ExitCode")["message"].as_str();
     match code.and_then(|code| code.parse().ok()) {
         Some(code) => Err(ExitCodeError(code).into()),
+        None if status["reason"] == "InternalError" => bail!(RuntimeError(status.text("message").to_owned())),
         None => bail!("{}", status["message"].as_str().unwrap_or("the command failed")),
     }
 }
@@ -211,5 +230,21 @@ mod tests {
         assert_eq!(detach.filter(b"a\x10").unwrap(), b"a");
         assert_eq!(detach.filter(b"b\x10\x10").unwrap(), b"\x10b\x10");
         assert_eq!(detach.filter(b"\x11"), None);
+    }
+
+    #[test]
+    fn a_broken_connection_is_not_a_commands_result() {
+        for (status, expected) in [
+            (r#"{"status": "Success"}"#, Some(true)),
+            (
+                r#"{"status": "Failure", "details": {"causes": [{"reason": "ExitCode", "message": "1"}]}}"#,
+                Some(false),
+            ),
+            (r#"{"status": "Failure", "reason": "InternalError"}"#, Some(false)),
+            (r#"{"status": "Failure", "reason": "ServiceUnavailable"}"#, None),
+            (r#"{"status": "Succ"#, None),
+        ] {
+            assert_eq!(succeeded(status_to_result(status.as_bytes())).ok(), expected, "{status}");
+        }
     }
 }

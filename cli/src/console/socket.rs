@@ -3,7 +3,6 @@
 //! A page cannot see why a handshake failed. So it always succeeds, and the first message is a report as text:
 //! `{"status": "403", "body": "..."}`. Data follows as binary messages, and another report if the response breaks off.
 
-use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -11,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -20,6 +20,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::guard::Rejection;
 use super::relay::UNREACHABLE;
 use crate::session::Session;
+use crate::session::exec::STATUS;
 use crate::session::forward::{Body, plain, websocket};
 
 const MAX_ERROR_BYTES: usize = 1 << 20;
@@ -78,7 +79,7 @@ async fn serve(session: &Session, uri: Uri, mode: Mode, mut socket: Socket) -> R
             if let Ok(upstream) = hyper::upgrade::on(response).await {
                 let upstream =
                     WebSocketStream::from_raw_socket(TokioIo::new(upstream), Role::Client, None).await;
-                Box::pin(bridge(&mut socket, upstream)).await;
+                Box::pin(bridge(&mut socket, upstream)).await?;
             }
         }
         Ok(response) if response.status().is_success() => {
@@ -132,21 +133,73 @@ async fn stream_body(mut body: Incoming, socket: &mut Socket) -> Result<(), Erro
 
 /// Passes data both ways until one side ends. Control frames stay on their side: runtimes close a session
 /// abruptly or twice, which a browser takes for a failure.
-async fn bridge(browser: &mut Socket, mut upstream: Socket) {
-    async fn pass(mut from: SplitStream<&mut Socket>, mut to: SplitSink<&mut Socket, Message>) {
-        while let Some(Ok(message)) = from.next().await {
-            if message.is_close() || (message.is_binary() && to.send(message).await.is_err()) {
-                return;
+async fn bridge<S: AsyncRead + AsyncWrite + Unpin>(
+    browser: &mut WebSocketStream<S>,
+    upstream: WebSocketStream<S>,
+) -> Result<(), Error> {
+    let (mut to_browser, mut from_browser) = (&mut *browser).split();
+    let (mut to_pod, mut from_pod) = upstream.split();
+    let input = async {
+        while let Some(Ok(message)) = from_browser.next().await {
+            if message.is_binary() {
+                // The output shows how the session ended.
+                _ = to_pod.send(message).await;
             }
         }
+    };
+    let output = async {
+        let mut has_status = false;
+        while let Some(Ok(message)) = from_pod.next().await
+            && !message.is_close()
+        {
+            if let Message::Binary(data) = &message {
+                has_status |= matches!(data[..], [STATUS, _, ..]);
+                to_browser.send(message).await?;
+            }
+        }
+        Ok::<_, Error>(has_status)
+    };
+
+    let has_status = tokio::select! {
+        () = input => return Ok(()),
+        has_status = output => has_status?,
+    };
+    drop((to_browser, from_browser));
+    if !has_status {
+        report(browser, UNREACHABLE, "the connection to the container ended before the shell did").await?;
     }
-    let ((to_browser, from_browser), (to_pod, from_pod)) = (browser.split(), (&mut upstream).split());
-    tokio::select! {
-        () = pass(from_browser, to_pod) => {}
-        () = pass(from_pod, to_browser) => {}
-    }
+    Ok(())
 }
 
-async fn report(socket: &mut Socket, status: &str, body: &str) -> Result<(), Error> {
+async fn report(
+    socket: &mut WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    status: &str,
+    body: &str,
+) -> Result<(), Error> {
     socket.send(Message::text(json!({"status": status, "body": body}).to_string())).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_shell_that_ends_without_a_status_is_reported() {
+        let connect = async || {
+            let (client, server) = tokio::io::duplex(1 << 10);
+            let client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+            (client, WebSocketStream::from_raw_socket(server, Role::Server, None).await)
+        };
+        for (last, is_reported) in [(&b"\x01output"[..], true), (b"\x03{}", false)] {
+            let (mut page, mut browser) = connect().await;
+            let (upstream, mut pod) = connect().await;
+            pod.send(Message::binary(last)).await.unwrap();
+            drop(pod);
+
+            bridge(&mut browser, upstream).await.unwrap();
+            browser.close(None).await.unwrap();
+            assert_eq!(page.next().await.unwrap().unwrap(), Message::binary(last));
+            assert_eq!(page.next().await.unwrap().unwrap().is_text(), is_reported);
+        }
+    }
 }

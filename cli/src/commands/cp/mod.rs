@@ -129,8 +129,8 @@ impl Remote<'_> {
     }
 
     async fn upload(&self, source: PathBuf, destination: &str, no_preserve: bool) -> Result<()> {
-        let is_directory =
-            self.exec(&["test", "-d", destination], Streams::standard(false, false, true)).await.is_ok();
+        let tested = self.exec(&["test", "-d", destination], Streams::standard(false, false, true)).await;
+        let is_directory = remote::succeeded(tested)?;
         let (directory, name) = if is_directory {
             (destination.to_owned(), split(&source.to_string_lossy()).1)
         } else {
