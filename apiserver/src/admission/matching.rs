@@ -155,6 +155,35 @@ pub(super) async fn convert(
     if !is_it || from.version == to.version && from.group == to.group {
         return Ok(object.clone());
     }
-    let stored = versions::store(&context.scheme, from, object.clone()).await?;
-    versions::read(&context.scheme, to, stored).await
+    versions::convert(&context.scheme, from, to, object.clone()).await
+}
+
+/// Replaces the request's object with the one that a webhook or policy `mutated` in the `matched` version.
+pub(super) async fn accept_mutation(
+    context: &Context,
+    attributes: &Attributes<'_>,
+    matched: &Arc<Resource>,
+    mutated: &Value,
+    object: &mut Value,
+) -> Result<(), Error> {
+    let resource = attributes.resource;
+    let mut mutated = convert(context, matched, resource, mutated).await?;
+    // A custom resource is pruned only now, because the matched version may lack fields that the client sent.
+    if storage::is_custom(resource) && object["kind"] == resource.kind {
+        api::decode::prune(&mut mutated, &resource.schema).map_err(Error::internal)?;
+    }
+
+    if let Some(why) = api::apply::managed_fields_error(&mutated["metadata"]["managedFields"]) {
+        let metadata = api::json::entries(&mut mutated, "metadata");
+        match object["metadata"].get("managedFields") {
+            Some(before) => metadata.insert("managedFields".to_owned(), before.clone()),
+            None => metadata.remove("managedFields"),
+        };
+        attributes.warnings.add(format!(
+            ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+             mutating admission controller; please fix your requests: {why}"
+        ));
+    }
+    *object = mutated;
+    Ok(())
 }

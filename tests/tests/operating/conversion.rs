@@ -179,3 +179,36 @@ fn a_converted_object_loses_its_nulls_and_keeps_its_managers() -> Result<()> {
     assert!(managers.is_some_and(|managers| managers.contains(&creator)), "{thing}");
     Ok(())
 }
+
+/// Sets a label and an unknown field, and breaks managedFields.
+async fn mutate(Json(mut review): Json<Value>) -> Json<Value> {
+    let patch = json!([{"op": "add", "path": "/metadata/labels", "value": {"mutated": ""}},
+        {"op": "add", "path": "/spec/unknown", "value": 1},
+        {"op": "remove", "path": "/metadata/managedFields/0/apiVersion"}]);
+    review["response"] = json!({"uid": review["request"]["uid"], "allowed": true, "patchType": "JSONPatch",
+        "patch": k8s_openapi::ByteString(patch.to_string().into_bytes())});
+    Json(review)
+}
+
+#[test]
+fn an_outdated_mutating_webhook_loses_no_field_and_no_manager() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    let runtime = Runtime::new()?;
+    define(&server, &["v1", "v2"], NONE, None)?;
+    let hooks = json!({"metadata": {"name": "old"}, "webhooks": [{"name": "old.example.com",
+        "clientConfig": serve(&runtime, Router::new().fallback(mutate))?,
+        "rules": [{"operations": ["CREATE"], "apiGroups": ["example.com"], "apiVersions": ["v1"], "resources": ["things"]}],
+        "admissionReviewVersions": ["v1"], "sideEffects": "None"}]});
+    let path = "POST /apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+    server.request("admin", path, &hooks, 201)?;
+
+    let sent = thing("v2", "a", json!({"v2": "x"}));
+    let created = eventually("the webhook to be called", || {
+        let created = server.request("admin", &format!("POST {V2}?dryRun=All"), &sent, 201)?;
+        ensure!(created["metadata"]["labels"].is_object());
+        Ok(created)
+    })?;
+    assert_eq!(created["spec"], sent["spec"]);
+    assert_eq!(created["metadata"]["managedFields"][0]["apiVersion"], "example.com/v2");
+    Ok(())
+}

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::compiled::Mutation;
 use super::{Invocation, find_matching, is_exempt};
 use crate::admission::expressions::{self, Activation};
-use crate::admission::matching::convert;
+use crate::admission::matching::accept_mutation;
 use crate::admission::reinvocation::Reinvocation;
 use crate::admission::{Attributes, Context, Operation};
 use crate::error::Error;
@@ -68,7 +68,7 @@ impl Mutating {
                 let has_changed = activation.object != before;
                 round.record(id, has_changed, policy.is_reinvocable);
                 if has_changed {
-                    *object = convert(context, &invocation.matched, attributes.resource, &activation.object)
+                    accept_mutation(context, attributes, &invocation.matched, &activation.object, object)
                         .await?;
                 }
             }
@@ -174,7 +174,10 @@ impl<'a> Target<'a> {
                 Err(why) => return Ok(Err(format!("error applying patch: {why}"))),
             }
         };
-        decode::prune(&mut changed, &self.schema).map_err(Error::internal)?;
+        // `accept_mutation` prunes custom resources.
+        if self.schema.source.is_none() {
+            decode::prune(&mut changed, &self.schema).map_err(Error::internal)?;
+        }
         if let Some(resource) = self.resource {
             defaults::apply(resource, &mut changed);
         }

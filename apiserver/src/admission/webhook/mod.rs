@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tracing::warn;
 
-use super::matching::convert;
+use super::matching::{accept_mutation, convert};
 use super::reinvocation::Reinvocation;
 use super::{Attributes, Context, Outcome, Plugin};
 use crate::egress::webhook::Client;
@@ -212,7 +212,7 @@ impl Mutating {
                 changed.or_else(|error| error.apply_failure_policy(&annotator, "mutation").map(|()| None))?;
             round.record(id, changed.is_some(), hook.reinvocation_policy == "IfNeeded");
             if let Some(new) = changed {
-                *object = convert(context, &matched, attributes.resource, &new).await?;
+                accept_mutation(context, attributes, &matched, &new, object).await?;
             }
         }
         round.end(object);
@@ -242,7 +242,10 @@ fn apply_patch(
 
     let mut changed = patch::json(&object, patch).map_err(|error| problem(error.to_string()))?;
     if object["kind"] == resource.kind {
-        decode::prune(&mut changed, &resource.schema).map_err(|error| problem(error.to_string()))?;
+        // `accept_mutation` prunes custom resources.
+        if resource.schema.source.is_none() {
+            decode::prune(&mut changed, &resource.schema).map_err(|error| problem(error.to_string()))?;
+        }
         defaults::apply(resource, &mut changed);
     } else if let Some(schema) = protobuf_schema(object["apiVersion"].str(), object["kind"].str()) {
         // The body of a subresource, such as an `Eviction`.
