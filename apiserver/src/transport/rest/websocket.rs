@@ -194,7 +194,11 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
 
     // A ping that reached a closed socket would discard the lines that are still under way. A watch is resumed.
     if matches!(form, Form::Binary | Form::Base64) {
-        let closed = async { while let Some(Ok(_)) = socket.next().await {} };
+        let closed = async {
+            // Some clients wait for the end of the connection.
+            let _ = socket.get_mut().shutdown().await;
+            while let Some(Ok(_)) = socket.next().await {}
+        };
         let _ = tokio::time::timeout(LOG_LINGER, closed).await;
     }
 }
@@ -288,6 +292,9 @@ mod tests {
                 assert_eq!(client.next().await.unwrap().unwrap().into_data(), "line");
                 let Some(Ok(Message::Close(frame))) = client.next().await else { panic!("no close frame") };
                 assert_eq!(frame.map(|frame| frame.code), expected);
+
+                let end = tokio::io::AsyncReadExt::read_u8(client.get_mut());
+                assert!(tokio::time::timeout(Duration::from_secs(1), end).await.unwrap().is_err());
             };
             tokio::join!(send(server, Form::Binary, Body::from_stream(chunks), 1), read);
         }

@@ -8,7 +8,7 @@ use client::spdy;
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use serde_json::json;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -77,7 +77,7 @@ pub(super) async fn serve(
     }
     let id = |channel: &u8| ids.get(usize::from(*channel)).copied().flatten();
 
-    let mut input = std::pin::pin!(async {
+    let input = async {
         while let Some(Ok(message)) = from_client.next().await {
             // A command may end without reading its input; its output must still arrive.
             let _ = match (&message, &message.clone().into_data()[..]) {
@@ -93,7 +93,7 @@ pub(super) async fn serve(
                 _ => Ok(()),
             };
         }
-    });
+    };
 
     let output = async {
         // An empty message on the first output channel signals that the streams are ready.
@@ -106,14 +106,17 @@ pub(super) async fn serve(
             let channel = (1..=3).find(|channel| id(channel) == Some(frame.stream));
             let Some(channel) = channel.filter(|_| !frame.data.is_empty()) else { continue };
             has_status |= channel == STATUS;
+            let message = Message::binary([&[channel], &frame.data[..]].concat());
+            to_client.feed(message).await.map_err(Error::other)?;
+
+            // The pong comes second: Python's client before version 37 reads one frame of a TLS record, and then waits.
             since_pong += frame.data.len();
             if since_pong >= PONG_INTERVAL_BYTES {
                 since_pong = 0;
                 // A `Message::Pong` would replace the pending response to a ping.
                 to_client.feed(Message::Frame(Frame::pong(Vec::new()))).await.map_err(Error::other)?;
             }
-            let message = Message::binary([&[channel], &frame.data[..]].concat());
-            to_client.send(message).await.map_err(Error::other)?;
+            to_client.flush().await.map_err(Error::other)?;
         }
 
         // client-go takes a normal close without a status for success.
@@ -125,14 +128,16 @@ pub(super) async fn serve(
     };
 
     tokio::select! {
-        ended = output => {
-            ended?;
-            // A ping that reached a closed socket would discard the output that is still under way.
-            input.await;
-            Ok(())
-        }
-        () = &mut input => Ok(()),
+        ended = output => ended?,
+        () = input => return Ok(()),
     }
+
+    // Python's client may find the close frame only at the end of the connection. The other direction stays open: a
+    // ping that reached a closed socket would discard the output that is still under way.
+    let mut socket = to_client.reunite(from_client).expect("both are halves of one socket");
+    socket.get_mut().shutdown().await?;
+    while let Some(Ok(_)) = socket.next().await {}
+    Ok(())
 }
 
 fn broken_status() -> Message {
@@ -185,6 +190,19 @@ mod tests {
             let status: serde_json::Value = serde_json::from_slice(&text).unwrap();
             assert_eq!(status["status"], if length == frames.len() { "Success" } else { "Failure" });
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_ends_for_a_client_that_sends_no_close_frame() {
+        let (mut client, server) = tokio::io::duplex(1 << 10);
+        let streams = Streams { stdin: false, stdout: true, stderr: false, tty: false };
+        let read = async move { tokio::io::copy(&mut client, &mut tokio::io::sink()).await };
+
+        let read = tokio::time::timeout(std::time::Duration::from_secs(1), read);
+        let runtime = tokio::io::join(tokio::io::empty(), tokio::io::sink());
+        let (served, read) = tokio::join!(serve(server, runtime, streams), read);
+        served.unwrap();
+        assert!(read.unwrap().unwrap() > 0);
     }
 
     #[tokio::test(start_paused = true)]
