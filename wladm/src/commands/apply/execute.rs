@@ -233,7 +233,8 @@ impl<H: Hosts> Executor<'_, H> {
         if !control_plane || member.fence.is_some() && self.observed.has_store(&host.name) {
             assign(false).await?;
         }
-        self.hosts.call::<()>(host, Request::TakeRole { control_plane }).await?;
+        let servers = self.observed.cluster.as_ref().map(|view| view.record.control_planes.clone());
+        self.hosts.call::<()>(host, Request::TakeRole { control_plane, servers }).await?;
         // The join of a witness records it.
         if host.is_control_plane() {
             assign(true).await?;

@@ -105,6 +105,8 @@ pub(super) enum Request {
     ChangeStorage(HostSettings),
     TakeRole {
         control_plane: bool,
+        /// The cluster's control planes. After a restore, the host's own record may list none of them.
+        servers: Option<Vec<Machine>>,
     },
     AssignRole(Machine),
     SetFirstRun(FirstRun),
@@ -197,7 +199,9 @@ async fn respond(
         Request::Ensure(precondition) => precondition.ensure().await?,
         Request::AwaitBudgets(name) => storage::await_budgets(&name, timeout).await?,
         Request::ChangeStorage(settings) => storage::change(&settings, &mut Progress::new(timeout)).await?,
-        Request::TakeRole { control_plane } => role::take(control_plane, &Progress::new(timeout)).await?,
+        Request::TakeRole { control_plane, servers } => {
+            role::take(control_plane, servers, &Progress::new(timeout)).await?;
+        }
         Request::AssignRole(machine) => role::assign(&machine, &mut Progress::new(timeout)).await?,
         Request::SetFirstRun(state) => set_first_run(state, &Progress::new(timeout))?,
         Request::Start => start()?,

@@ -25,7 +25,11 @@ use crate::progress::Progress;
 use crate::store::history;
 
 /// The host's part. Fails if the store still counts on its member.
-pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()> {
+pub(super) async fn take(
+    control_plane: bool,
+    servers: Option<Vec<Machine>>,
+    progress: &Progress,
+) -> Result<()> {
     let _lock = node::lock()?;
     let mut before = Host::open()?;
     precondition::ensure_no_vote(&before).await?;
@@ -37,7 +41,9 @@ pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()>
     host.machine.control_plane = control_plane;
     if control_plane {
         preflight::report(&preflight::virtual_ip(&host)?)?;
-        preflight::control_planes(&host).await.report(progress)?;
+        let mut dialling = host.clone();
+        dialling.cluster.control_planes = servers.unwrap_or(dialling.cluster.control_planes);
+        preflight::control_planes(&dialling).await.report(progress)?;
     }
     if control_plane && !before.machine.control_plane {
         for port in [STORE_PORT, STORE_PEER_PORT, API_PORT] {

@@ -306,7 +306,9 @@ impl World {
             // For `kubeconfig`, that is the server.
             Request::Run(arguments) => return Ok(json!(arguments.last())),
             _ if !self.has_quorum() => panic!("{name} is asked to change a cluster that has no quorum"),
-            Request::TakeRole { control_plane } => {
+            Request::TakeRole { control_plane, servers } => {
+                let knows_server = servers.iter().flatten().any(|server| self.serves(&server.name));
+                assert!(knows_server || !control_plane, "{name} dials only former control planes");
                 assert!(!self.voters.contains(name), "{name} deletes a voter's data");
                 self.own(name).joined = true;
                 self.own(name).first_run = FirstRun::Over;
