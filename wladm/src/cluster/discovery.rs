@@ -52,11 +52,21 @@ pub(crate) async fn contact(address: &str, token: &Token) -> Result<VerifiedServ
         "the server's certificate is valid from {from} to {until}, and this host's clock says {:.0}: {SET_CLOCK}",
         Timestamp::now()
     );
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(ca));
     let credentials = Credentials { token: Some(token.bearer()), ..Credentials::default() };
-    let client = connect::client(&authority, &pem, credentials)?;
+    let client = connect::client(&authority, &pem(ca), credentials)?;
     check_clock(&client).await.with_context(|| format!("cannot use the API server at {authority}"))?;
     Ok(VerifiedServer { client, peer })
+}
+
+/// A client without credentials that trusts whichever CA the server shows. Its responses prove nothing.
+pub(super) async fn unverified_client(address: IpAddr) -> Result<Client> {
+    let (_, chain) = handshake(&address.to_string(), API_PORT).await?;
+    let cas = String::from_iter(chain.iter().skip(1).map(pem));
+    connect::client(&SocketAddr::new(address, API_PORT).to_string(), &cas, Credentials::default())
+}
+
+fn pem(certificate: &CertificateDer<'_>) -> String {
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(certificate))
 }
 
 fn split(address: &str) -> Result<(String, u16)> {

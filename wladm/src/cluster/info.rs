@@ -1,6 +1,6 @@
 //! The ConfigMap `kube-public/cluster-info`, in which add-ons find the API server. Upstream: kubeadm's `clusterinfo`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 
 use super::record::Cluster;
-use super::{MANAGED_BY, apply, apply_manifest, is_managed};
+use super::{MANAGED_BY, apply, apply_manifest, discovery, is_managed};
 use crate::machine::API_PORT;
 
 const NAMESPACE: &str = "kube-public";
@@ -66,6 +66,12 @@ pub(crate) async fn until_deleted(client: &Client) -> Result<()> {
         while events.try_next().await?.is_some_and(|event| !matches!(event.kind, RawKind::Deleted)) {}
     }
     Ok(())
+}
+
+/// The ConfigMap's UID, as the API server at `address` shows it to anyone. It outlasts restores and CA rotations.
+pub(crate) async fn public_uid(address: IpAddr) -> Option<String> {
+    let client = discovery::unverified_client(address).await.ok()?;
+    get(&client).await.ok()??.metadata.uid
 }
 
 async fn get(client: &Client) -> Result<Option<ConfigMap>> {

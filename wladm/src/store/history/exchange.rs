@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 
 use super::survey::{Sighting, Survey};
 use super::{Lineage, LocalHistory};
+use crate::cluster::info;
 use crate::format::Format;
 use crate::machine::{Machine, STORE_PORT};
 use crate::node::Host;
@@ -39,6 +40,8 @@ const NOTICES_END: &str = "/windlass/history/notices0";
 const RANGE_END: &str = "/windlass/history0";
 /// A notice lasts only while its author renews it.
 const NOTICE_SECONDS: i64 = 30;
+/// Stands for the cluster ID of a store that rejects this host.
+const UNKNOWN_HISTORY: u64 = 0;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,8 +64,14 @@ pub(crate) async fn survey(host: &Host, local: &LocalHistory) -> Option<Survey> 
     known.dedup_by_key(|machine| machine.address);
 
     let sight = async |machine: &Machine| {
-        let response = ask(host, local, machine).await.ok()?;
-        Some(Sighting { machine: machine.clone(), history: response.history, lineage: response.lineage() })
+        let (history, lineage) = match ask(host, local, machine).await {
+            Ok(response) => (response.history, response.lineage()),
+            Err(_) if serves_with_other_ca(host, local, machine).await => {
+                (UNKNOWN_HISTORY, Lineage::default())
+            }
+            Err(_) => return None,
+        };
+        Some(Sighting { machine: machine.clone(), history, lineage })
     };
     let own = async { timeout(PROBE_TIMEOUT, read(members::channel(host, &host.machine)?)).await? };
     let (own, others) = tokio::join!(own, join_all(known.into_iter().map(sight)));
@@ -85,17 +94,15 @@ pub(crate) async fn survey(host: &Host, local: &LocalHistory) -> Option<Survey> 
 }
 
 /// The former members at whose address runs a store that rejects this host. That may be a history beyond a CA
-/// rotation, but also another cluster.
+/// rotation that admits no anonymous client, but also another cluster.
 pub(crate) async fn unverified(host: &Host) -> Vec<Machine> {
     let Ok(Some(local)) = LocalHistory::find(host) else { return Vec::new() };
     let probe = async |machine: &Machine| {
-        timeout(CONNECT_TIMEOUT, TcpStream::connect((machine.address, STORE_PORT))).await.ok()?.ok()?;
-        ask(host, &local, machine).await.is_err().then(|| machine.clone())
+        let is_unverified = runs_outside(host, machine).await && ask(host, &local, machine).await.is_err();
+        is_unverified.then(|| machine.clone())
     };
 
-    let has_left =
-        |former: &&Machine| host.cluster.store_members().all(|member| member.address != former.address);
-    let probes = Vec::from_iter(local.lineage.former.iter().filter(has_left).map(probe));
+    let probes = Vec::from_iter(local.lineage.former.iter().map(probe));
     join_all(probes).await.into_iter().flatten().collect()
 }
 
@@ -206,6 +213,25 @@ async fn put(channel: Channel, key: String, value: &Sighting, lease: i64) -> Res
     let request =
         PutRequest { key: key.into(), value: FORMAT.encode(value)?.into(), lease, ..PutRequest::default() };
     call(KvClient::new(channel).put(request)).await.map(drop)
+}
+
+/// Whether a former member still serves this cluster, whose CA was rotated after the archive that a fresh host
+/// restored. Neither side can authenticate the other, so this shows a split but fences nobody.
+async fn serves_with_other_ca(host: &Host, local: &LocalHistory, machine: &Machine) -> bool {
+    if local.lineage.fresh_start.is_none() || !runs_outside(host, machine).await {
+        return false;
+    }
+
+    let uids =
+        async { tokio::join!(info::public_uid(host.machine.address), info::public_uid(machine.address)) };
+    matches!(timeout(PROBE_TIMEOUT, uids).await, Ok((Some(own), Some(other))) if own == other)
+}
+
+/// Whether a store listens on a machine that is no present member.
+async fn runs_outside(host: &Host, machine: &Machine) -> bool {
+    let connect = timeout(CONNECT_TIMEOUT, TcpStream::connect((machine.address, STORE_PORT)));
+    host.cluster.store_members().all(|member| member.address != machine.address)
+        && matches!(connect.await, Ok(Ok(_)))
 }
 
 /// Whether the host is up without a store, which voids its notice before that expires.
