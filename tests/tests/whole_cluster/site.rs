@@ -76,7 +76,7 @@ impl Site {
         let packages = std::env::var(PACKAGES).context("run ./deploy/test or `cargo xtask whole-cluster`")?;
         let (key, host_key) = (self.path("key.pub"), self.path("host-key"));
         // An ordinary user may have unpacked the packages. OpenSSH 10 needs its helpers in /usr/lib/openssh, and
-        // sshd rejects a root account that this machine has locked.
+        // sshd rejects a root account that this machine has locked. Root's .bashrc would run at each login.
         let script = format!(
             "umask 022
              cp -R '{packages}/usr' /run/packages; chmod -R a+rX /run/packages; chmod u+s /run/packages/bin/sudo
@@ -86,6 +86,7 @@ impl Site {
              usermod --home /var/lib/deployer --password '*' deployer
              usermod --password '*' root
              rm -f /etc/hosts.deny
+             [ ! -e /root/.bashrc ] || mount --bind /dev/null /root/.bashrc
              cp '{packages}/etc/pam.d/sudo' /etc/pam.d
              echo 'deployer ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers
              install -D -m 644 {key} /run/sshd/keys

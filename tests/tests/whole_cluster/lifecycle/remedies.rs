@@ -50,7 +50,13 @@ pub(super) struct Attempts {
     /// Since when each remedy has been printed without a break, or when it was last followed.
     printed_since: BTreeMap<(Option<Host>, String), Instant>,
     /// The result of each attempt of an action for a host.
-    results: BTreeMap<(Host, Action), Vec<String>>,
+    results: BTreeMap<(Host, Action), Vec<Result<(), String>>>,
+}
+
+impl Attempts {
+    fn has_succeeded(&self, action: &(Host, Action)) -> bool {
+        self.results.get(action).is_some_and(|results| results.iter().any(Result::is_ok))
+    }
 }
 
 impl fmt::Display for Attempts {
@@ -79,9 +85,15 @@ impl Admin<'_> {
                 self.hosts.log(&problem.to_string());
                 Instant::now()
             });
-            if since.elapsed() > GRACE_PERIOD {
-                candidates.extend(self.suitable_actions(problem).into_iter().map(|action| (problem, action)));
+            if since.elapsed() < GRACE_PERIOD {
+                continue;
             }
+
+            // An alternative would hide that an earlier command does not work.
+            let mut actions = self.suitable_actions(problem);
+            let pending = actions.iter().position(|action| !attempts.has_succeeded(action));
+            actions.truncate(pending.map_or(usize::MAX, |index| index + 1));
+            candidates.extend(actions.into_iter().map(|action| (problem, action)));
         }
         let count = |action: &(Host, Action)| attempts.results.get(action).map_or(0, Vec::len);
         candidates.retain(|(_, action)| count(action) < MAX_ATTEMPTS);
@@ -92,8 +104,8 @@ impl Admin<'_> {
 
         self.hosts.announce(&format!("Following a remedy for {host}: {action:?}"));
         let exit = self.act(host, &action)?;
-        let result = if exit.is_success { "ok" } else { exit.error() };
-        attempts.results.entry((host, action)).or_default().push(result.to_owned());
+        let result = if exit.is_success { Ok(()) } else { Err(exit.error().to_owned()) };
+        attempts.results.entry((host, action)).or_default().push(result);
         attempts.printed_since.insert(key(problem), Instant::now());
         Ok(true)
     }

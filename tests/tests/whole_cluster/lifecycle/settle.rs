@@ -65,12 +65,18 @@ impl Admin<'_> {
     pub(super) fn ensure_split_is_reported(&self) -> Result<()> {
         eventually("one history, or a status that fails on both sides", || {
             let Some(sides) = self.find_split() else { return Ok(()) };
-            for host in sides {
-                ensure!(
-                    !self.status(host)?.passes,
-                    "{sides:?} take writes as two clusters, and status passes on {host}"
-                );
-            }
+            let passing = Vec::from_iter(
+                self.statuses(&sides)?.into_iter().filter_map(|status| status.passes.then_some(status.host)),
+            );
+
+            // A cluster takes no word from a CA that it has retired.
+            let [first, second] =
+                sides.map(|host| self.hosts.site.shell(host, "cat /etc/windlass/pki/ca.crt"));
+            let max_passing = usize::from(first? != second?);
+            ensure!(
+                passing.len() <= max_passing,
+                "{sides:?} take writes as two clusters, and status passes on {passing:?}"
+            );
             Ok(())
         })
     }
