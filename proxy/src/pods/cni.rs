@@ -13,6 +13,8 @@ use super::topology::ETHERNET_MTU;
 
 /// The file's name in the CNI configuration directory. The runtime uses the first in lexical order.
 const FILE: &str = defaults::path::CNI_CONF_FILE;
+/// The network's name, which is also the IPAM plugin's subdirectory of the state directory.
+pub(super) const NETWORK: &str = "windlass";
 /// The empty file in the state directory that exists once the node's rules are installed.
 const READY: &str = "proxy-ready";
 
@@ -49,7 +51,7 @@ fn configuration(ranges: &[IpNet], state: &Path, link: PodLink) -> Value {
     if link.is_shaped {
         plugins.push(bandwidth());
     }
-    json!({"cniVersion": "0.3.1", "name": "windlass", "plugins": plugins})
+    json!({"cniVersion": "0.3.1", "name": NETWORK, "plugins": plugins})
 }
 
 fn bandwidth() -> Value {

@@ -3,6 +3,7 @@
 
 pub(crate) mod attachments;
 pub mod cni;
+pub(crate) mod cursor;
 pub(crate) mod fallback;
 pub(crate) mod host_ports;
 pub(crate) mod links;

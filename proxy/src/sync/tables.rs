@@ -64,6 +64,14 @@ impl TableReconciler {
     /// Reads the pods' attachments, and returns whether they changed.
     pub(super) fn read_attachments(&mut self, host: &mut Host, periodic: bool) -> bool {
         let Some(results) = &host.config.cni_results else { return false };
+
+        // The first call precedes the first pod of a boot, and each new pod causes another.
+        if let Some(cache) = results.parent()
+            && let Err(error) = crate::pods::cursor::mirror(&host.config.cni_state, cache)
+        {
+            warn!(%error, "cannot keep the last pod address for a reboot; check --cni-cache-dir");
+        }
+
         self.links
             .get_or_insert_with(|| Links::new(results.clone()))
             .read(&mut host.socket, periodic)
