@@ -79,9 +79,10 @@ pub(crate) async fn survey(host: &Host, local: &LocalHistory) -> Option<Survey> 
     let mut others = Vec::from_iter(others.into_iter().flatten());
 
     for notice in own.as_ref().map(|own| own.notices.clone()).unwrap_or_default() {
-        let has_responded = others.iter().any(|other| other.machine.address == notice.machine.address);
-        if !has_responded && !has_stopped(&notice.machine).await {
-            others.push(notice);
+        match others.iter_mut().find(|other| other.machine.address == notice.machine.address) {
+            Some(response) => response.confirm(notice),
+            None if has_stopped(&notice.machine).await => {}
+            None => others.push(notice),
         }
     }
 

@@ -36,6 +36,16 @@ pub(crate) struct Side {
     pub fresh_start: Option<Timestamp>,
 }
 
+impl Sighting {
+    /// Takes the lineage from the same member's notice, unless that is outdated. A response under a retired CA proves
+    /// no restore, but a notice was written with credentials that this store trusts.
+    pub(super) fn confirm(&mut self, notice: Self) {
+        if notice.history == self.history {
+            self.lineage = notice.lineage;
+        }
+    }
+}
+
 impl Survey {
     /// The running members of other histories.
     pub(crate) fn rivals(&self) -> impl Iterator<Item = &Sighting> {

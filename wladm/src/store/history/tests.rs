@@ -33,6 +33,15 @@ fn seen_from_cp1(others: Vec<Sighting>) -> Survey {
 }
 
 #[test]
+fn a_notice_proves_a_restore_across_a_ca_rotation() {
+    for (noticed_history, fences) in [(2, true), (3, false)] {
+        let mut response = member(2, 2, &[]);
+        response.confirm(member(2, noticed_history, &[(1, 2)]));
+        assert_eq!(seen_from_cp1(vec![response]).successor(&cluster(), &[]).is_some(), fences);
+    }
+}
+
+#[test]
 fn only_a_fellow_members_restore_in_place_fences() {
     let overruled = 9;
     for (case, others, expected) in [
