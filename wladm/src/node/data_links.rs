@@ -105,7 +105,9 @@ pub(crate) fn problems(root: &Path, directory: Option<&Path>) -> Problems {
     for (link, target, _, is_emptied) in missing_links(root, directory) {
         let (from, to) = (link.display(), target.display());
         if has_entries(&link) {
-            problems.push(format!("{from} holds data that a link to {to} would hide: move it"));
+            problems.push(format!(
+                "{from} holds data that a link to {to} would hide: move it, or leave out --data-dir"
+            ));
         } else if is_emptied && has_entries(&target) {
             problems.push(format!(
                 "{to} holds data that `wladm reset` would delete: choose another data directory"

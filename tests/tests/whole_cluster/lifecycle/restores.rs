@@ -159,6 +159,11 @@ impl Admin<'_> {
     fn complete(&mut self, command: &Invocation) -> Result<String> {
         let is_disturbed = self.disturbance.is_some();
         match self.run_disturbed(command)?.checked() {
+            // The file moves the data later.
+            Err(error) if error.to_string().contains("leave out --data-dir") => {
+                let (start, _) = command.line.split_once("--data-dir").context("the flag was not given")?;
+                self.complete(&Invocation { host: command.host, line: format!("{start}--yes") })
+            }
             Err(_) if is_disturbed => {
                 eventually("the repeated restore", || self.hosts.run(command)?.checked())
             }
