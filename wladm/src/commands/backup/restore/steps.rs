@@ -64,7 +64,13 @@ impl RestorePlan {
             leaves::sign_all(host, &host.keys()?)?;
             setup::start_runtime(host, progress)?;
         }
+
+        // The archive may be older than this host's Node, and a kubelet registers only when it starts.
+        if client.api::<Node>().get(&Key::new("", &host.machine.name)).await?.is_none() {
+            host.supervisor.retain(|name| name != Component::Kubelet.name())?;
+        }
         setup::finish(host, progress).await?;
+
         // The restored Node may be Ready before its kubelet has reported.
         let has_reported = async || {
             ensure!(
