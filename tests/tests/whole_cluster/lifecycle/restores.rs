@@ -67,7 +67,7 @@ impl Admin<'_> {
         self.hosts.disconnect(host, Outage::Partition)?;
         self.complete(&self.wladm(host, &format!("restore {} --yes", archive.path)))?;
         self.hosts.reconnect(host)?;
-        self.ensure_split_is_reported()?;
+        self.ensure_split_is_reported(Some(host))?;
         eventually("a write beside the rehearsal", || self.mark(self.trusted[0]))?;
 
         self.hosts.run(&self.wladm(host, "reset --force --yes"))?.checked()?;

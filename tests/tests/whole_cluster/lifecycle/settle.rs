@@ -62,19 +62,21 @@ impl Admin<'_> {
     }
 
     /// Fails if two hosts go on taking writes that the other does not see, while status passes on either.
-    pub(super) fn ensure_split_is_reported(&self) -> Result<()> {
+    pub(super) fn ensure_split_is_reported(&self, rehearsal: Option<Host>) -> Result<()> {
         eventually("one history, or a status that fails on both sides", || {
             let Some(sides) = self.find_split() else { return Ok(()) };
             let passing = Vec::from_iter(
                 self.statuses(&sides)?.into_iter().filter_map(|status| status.passes.then_some(status.host)),
             );
 
-            // A cluster takes no word from a CA that it has retired.
+            // A cluster cannot learn of a rehearsal that has only a retired CA.
             let [first, second] =
                 sides.map(|host| self.hosts.site.shell(host, "cat /etc/windlass/pki/ca.crt"));
-            let max_passing = usize::from(first? != second?);
+            let has_other_ca = first? != second?;
+            let is_excused = has_other_ca
+                && rehearsal.is_some_and(|host| sides.contains(&host) && !passing.contains(&host));
             ensure!(
-                passing.len() <= max_passing,
+                passing.is_empty() || is_excused,
                 "{sides:?} take writes as two clusters, and status passes on {passing:?}"
             );
             Ok(())
@@ -96,7 +98,7 @@ impl Admin<'_> {
         self.drop_demoted();
         self.route_writers();
 
-        self.ensure_split_is_reported()?;
+        self.ensure_split_is_reported(None)?;
         let statuses = self.statuses(&installed)?;
         let passes = statuses.iter().any(|status| status.passes && self.trusted.contains(&status.host));
         let mut problems = Vec::from_iter(statuses.into_iter().flat_map(|status| status.problems));
