@@ -266,3 +266,64 @@ fn from_status(status: tonic::Status) -> Error {
         }),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pb::batch_server::{Batch, BatchServer};
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::{Response, Status};
+
+    use super::*;
+
+    /// Fails the first call with this code, and accepts the others.
+    struct FailsOnce(Mutex<Option<Code>>);
+
+    #[tonic::async_trait]
+    impl Batch for FailsOnce {
+        async fn create(
+            &self,
+            call: Request<pb::CreateBatchRequest>,
+        ) -> Result<Response<pb::CreateBatchResponse>, Status> {
+            if let Some(code) = self.0.lock().take() {
+                return Err(Status::new(code, ""));
+            }
+            let results = vec![pb::CreateResult::default(); call.into_inner().requests.len()];
+            Ok(Response::new(pb::CreateBatchResponse { results }))
+        }
+    }
+
+    fn connect(code: Code) -> Grpc {
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let server = format!("http://{}", incoming.local_addr().unwrap());
+        let service = BatchServer::new(FailsOnce(Mutex::new(Some(code))));
+        tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
+        Grpc::new(&Config { server, user_agent: "test".into(), ..Default::default() }).unwrap()
+    }
+
+    async fn batch_size(client: &Grpc) -> Option<usize> {
+        let target = Target::of::<k8s_openapi::api::core::v1::Event>().in_namespace("default");
+        let results = client.create_batch(&target, &[Raw::from_static(b"{}"), Raw::from_static(b"{}")]).await;
+        results.map(|results| results.len())
+    }
+
+    #[tokio::test]
+    async fn batches_pause_after_a_rejection() {
+        for code in [Code::PermissionDenied, Code::Unimplemented] {
+            let client = connect(code);
+            assert_eq!(batch_size(&client).await, None, "{code}");
+            assert_eq!(batch_size(&client).await, None, "{code}");
+
+            *client.batch_rejected_at.lock().as_mut().unwrap() -= BATCH_PAUSE;
+            assert_eq!(batch_size(&client).await, Some(2), "{code}");
+        }
+    }
+
+    #[tokio::test]
+    async fn batches_do_not_pause_after_an_outage() {
+        let client = connect(Code::Unavailable);
+
+        assert_eq!(batch_size(&client).await, None);
+        assert_eq!(batch_size(&client).await, Some(2));
+    }
+}
