@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
 use proto::etcd::watch_client::WatchClient;
@@ -139,6 +139,10 @@ pub(crate) async fn publish(host: &Host) -> Result<()> {
 
 /// Waits until a key in this host's store changes after `revision`, or the store ends the watch.
 pub(crate) async fn changed(host: &Host, revision: i64) -> Result<()> {
+    watch(members::channel(host, &host.machine)?, revision).await
+}
+
+async fn watch(channel: Channel, revision: i64) -> Result<()> {
     let create = WatchCreateRequest {
         key: RANGE_START.into(),
         range_end: RANGE_END.into(),
@@ -146,8 +150,8 @@ pub(crate) async fn changed(host: &Host, revision: i64) -> Result<()> {
         ..WatchCreateRequest::default()
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut client = WatchClient::new(members::channel(host, &host.machine)?);
-    let mut responses = call(client.watch(stream::iter([request]).chain(stream::pending()))).await?;
+    // A request stream that never ends would keep the connection open after the responses are dropped.
+    let mut responses = call(WatchClient::new(channel).watch(stream::iter([request]))).await?;
 
     while responses.message().await?.is_some_and(|response| response.events.is_empty() && !response.canceled)
     {
@@ -239,4 +243,51 @@ async fn runs_outside(host: &Host, machine: &Machine) -> bool {
 async fn has_stopped(machine: &Machine) -> bool {
     let connected = timeout(PROBE_TIMEOUT, TcpStream::connect((machine.address, STORE_PORT))).await;
     matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt;
+    use futures_util::stream::BoxStream;
+    use proto::etcd::WatchResponse;
+    use proto::etcd::watch_server::{Watch, WatchServer};
+    use tokio::net::TcpListener;
+    use tonic::transport::Server;
+    use tonic::{Request, Status, Streaming};
+
+    use super::*;
+
+    /// Cancels each watch, and keeps its stream open, as a store does.
+    struct Cancels;
+
+    #[tonic::async_trait]
+    impl Watch for Cancels {
+        type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+
+        async fn watch(
+            &self,
+            requests: Request<Streaming<WatchRequest>>,
+        ) -> Result<tonic::Response<Self::WatchStream>, Status> {
+            let canceled = |_| WatchResponse { canceled: true, ..WatchResponse::default() };
+            let responses = requests.into_inner().map(move |request| request.map(canceled));
+            Ok(tonic::Response::new(responses.chain(stream::pending()).boxed()))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_watch_leaves_no_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (mut relay, connection) = tokio::io::duplex(1024);
+        let incoming = stream::iter([std::io::Result::Ok(connection)]).chain(stream::pending());
+        tokio::spawn(Server::builder().serve_with_incoming(WatchServer::new(Cancels), incoming));
+        let closed = tokio::spawn(async move {
+            let (mut client, _) = listener.accept().await?;
+            tokio::io::copy_bidirectional(&mut client, &mut relay).await
+        });
+
+        watch(Channel::from_shared(url).unwrap().connect_lazy(), 1).await.unwrap();
+
+        assert!(timeout(Duration::from_secs(180), closed).await.is_ok(), "the connection is still open");
+    }
 }
