@@ -73,6 +73,9 @@ impl Trainer {
             "-Cllvm-args=-pgso-cold-code-only",
             // Code that never ran gets pages of its own, which then take no memory.
             "-Cllvm-args=-enable-split-machine-functions",
+            // By default, functions and blocks that ran only at startup are cold too, and would map those pages.
+            "-Cllvm-args=-profile-summary-cold-count=0",
+            "-Cllvm-args=-mfs-psi-cutoff=0",
             // GNU ld does not group the default prefix, and would leave that code between the functions that ran.
             "-Cllvm-args=-bbsections-cold-text-prefix=.text.unlikely.",
             "-Clink-arg=-Wl,-z,keep-text-section-prefix",
