@@ -177,9 +177,9 @@ impl AuditContext {
     }
 
     /// Records the result of a gRPC call, and emits its last event.
-    pub(crate) async fn finish_call(&self, result: Result<&[u8], &Error>) {
+    pub(crate) async fn finish_call(&self, code: u16, result: Result<&[u8], &Error>) {
         let Some(mut record) = self.0.lock().take() else { return };
-        record.event["responseStatus"] = json!({"metadata": {}, "code": 200});
+        record.event["responseStatus"] = json!({"metadata": {}, "code": code});
         match result {
             Ok(json) => record.record_response(&parse(json, "application/json")),
             Err(error) => record.record_response(&error.status()),

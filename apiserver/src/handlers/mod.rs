@@ -27,6 +27,7 @@ use std::time::Duration;
 use api::Resource;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use http::StatusCode;
 use serde_json::Value;
 
 pub(crate) use limits::{
@@ -107,6 +108,15 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// The HTTP status code, which audit events and metrics record for gRPC calls too.
+    pub(crate) fn code(&self) -> StatusCode {
+        match self {
+            Self::Object { created: true, .. } => StatusCode::CREATED,
+            Self::Accepted(_) => StatusCode::ACCEPTED,
+            Self::Object { .. } | Self::List(_) | Self::Watch(_) => StatusCode::OK,
+        }
+    }
+
     fn value(value: &Value, created: bool) -> Self {
         Self::Object {
             json: serde_json::to_vec(value).expect("a tree has string keys only").into(),

@@ -93,7 +93,14 @@ async fn objects_warnings_and_rejections_are_the_same() -> Result<()> {
 
 #[tokio::test]
 async fn each_create_of_a_batch_has_the_result_that_it_has_alone() -> Result<()> {
-    let server = ApiServer::start(Store::Windlass)?;
+    let directory = tempfile::tempdir()?;
+    let [policy_path, log_path] = ["policy", "log"].map(|name| directory.path().join(name));
+    let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
+        "rules": [{"level": "Metadata", "users": ["admin"], "verbs": ["create"]}]});
+    std::fs::write(&policy_path, policy.to_string())?;
+    let policy_flag = format!("--audit-policy-file={}", policy_path.display());
+    let log_flag = format!("--audit-log-path={}", log_path.display());
+    let server = ApiServer::start_with(Store::Windlass, &[&policy_flag, &log_flag])?;
     let mut client = BatchClient::new(connect(&server)?);
     let mut create = async |user, requests| {
         let response = client.create(as_user(user, CreateBatchRequest { requests })?).await?;
@@ -108,6 +115,11 @@ async fn each_create_of_a_batch_has_the_result_that_it_has_alone() -> Result<()>
     let errors = Vec::from_iter(results.iter().map(|result| error(&result.error)));
     assert_eq!(errors, [json!(null), json!(null), invalid]);
     assert_eq!(results[1].warnings, [r#"299 - "unknown field \"odd\"""#]);
+
+    let audit_log = std::fs::read_to_string(log_path)?;
+    let events: Vec<Value> = audit_log.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let of_maps = events.iter().filter(|event| event["objectRef"]["resource"] == "configmaps");
+    assert_eq!(Vec::from_iter(of_maps.map(|event| &event["responseStatus"]["code"])), [201, 201, 422, 422]);
 
     let lease = WriteRequest {
         target: Some(Target { group: "coordination.k8s.io".into(), ..target("kube-node-lease", "leases") }),

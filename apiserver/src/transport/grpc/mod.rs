@@ -137,8 +137,8 @@ impl Layers {
         };
         let result: Result<Reply, Error> = context.trace.scope(work).instrument(context.span.clone()).await;
         context.finish(result.as_ref().err());
-        context.audit.finish_call(audited_body(&result)).await;
-        let code = result.as_ref().map_or_else(Error::code, |_| 200);
+        let code = result.as_ref().map_or_else(Error::code, |reply| reply.code().as_u16());
+        context.audit.finish_call(code, audited_body(&result)).await;
         self.filters.observe(&access, verb == Verb::Watch, code, &context);
         let mut response = Response::new(result?.until_drain(extensions.get()));
         response.extensions_mut().insert(View::of(&headers, &access));

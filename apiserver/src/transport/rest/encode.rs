@@ -33,12 +33,12 @@ pub(super) async fn encode(
     query: &Query,
     audit: &AuditContext,
 ) -> Result<Response, Error> {
-    let (code, json, source) = match reply {
+    let code = reply.code();
+    let (json, source) = match reply {
         Reply::Watch(stream) => return watch::watch(scheme, *stream, negotiated, query),
         Reply::List(list) => return lists::encode(scheme, resource, list, negotiated, query, audit).await,
-        Reply::Object { json, created: true, source } => (StatusCode::CREATED, json, source),
-        Reply::Object { json, created: false, source } => (StatusCode::OK, json, source),
-        Reply::Accepted(json) => (StatusCode::ACCEPTED, json, None),
+        Reply::Object { json, source, .. } => (json, source),
+        Reply::Accepted(json) => (json, None),
     };
     if negotiated.view == View::Whole && negotiated.format == Format::Json && !negotiated.pretty {
         return Ok(json_response(code, json));
