@@ -295,4 +295,5 @@ async fn transfer_leadership_away(shared: Arc<Shared>, timeout: Duration, drain:
     }
     shared.housekeeping.stop();
     let _ = shared.send_input(Input::Stop);
+    shared.stopped.cancel();
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use proto::etcd::{Member, ResponseHeader};
 use tokio::sync::{Semaphore, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::auth::SimpleTokens;
 use crate::command::{Command, Expiry, Proposal};
@@ -56,6 +57,8 @@ pub(crate) struct Shared {
     /// Whether changes reach this member: it leads or hears its leader, and its disk takes writes.
     pub(crate) has_leader: watch::Sender<bool>,
     pub(crate) housekeeping: HousekeepingQueue,
+    /// Cancelled at shutdown, once leadership is transferred and the raft loop needs no more messages.
+    pub(crate) stopped: CancellationToken,
     /// The error of the WAL, while it cannot be written.
     pub(crate) disk_failure: Mutex<Option<String>>,
     /// Approximate bytes of keys and values at which the NOSPACE alarm is activated.
@@ -92,6 +95,7 @@ impl Shared {
             raft_status: watch::Sender::default(),
             has_leader: watch::Sender::default(),
             housekeeping,
+            stopped: CancellationToken::new(),
             disk_failure: Mutex::default(),
             quota,
             size,

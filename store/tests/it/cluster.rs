@@ -1,14 +1,18 @@
 //! Several members together.
 
+use std::time::Duration;
+
 use futures_util::future::{join_all, select_ok};
+use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
+use proto::etcd::maintenance_client::MaintenanceClient;
 use proto::etcd::{
     HashKvRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberRemoveRequest,
     MemberUpdateRequest, PutRequest, StatusRequest,
 };
 use tonic::Code;
 
-use super::server::{Process, channel, eventually, get, put, until};
+use super::server::{Process, Running, channel, directory, eventually, flags, get, put, three_pairs, until};
 use super::steady::Steady;
 
 async fn hash(steady: &Steady, own: usize) -> u32 {
@@ -33,6 +37,27 @@ async fn three_members_serve_while_one_is_away() {
         assert_eq!(eventually(async || get(&mut steady.kv(own), "key").await).await.unwrap(), "without it");
         assert_eq!(hash(&steady, own).await, hash(&steady, 1).await);
     }
+}
+
+/// Followers send each other nothing, so no message reveals the shutdown to the stream between them.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_peer_stream_does_not_delay_a_shutdown() {
+    let (directory, ports) = (directory(), three_pairs());
+    let mut members = join_all((0..3).map(|own| Running::start(flags(own, &ports, directory.path())))).await;
+    let mut followers = Vec::new();
+    for (own, (port, _)) in ports.iter().enumerate() {
+        eventually(async || put(&mut KvClient::new(channel(*port)), "key", "value").await).await;
+        let status =
+            MaintenanceClient::new(channel(*port)).status(StatusRequest {}).await.unwrap().into_inner();
+        followers.extend((status.header.unwrap().member_id != status.leader).then_some(own));
+    }
+
+    let follower = members.remove(followers[0]);
+    follower.drain.begin();
+    let drained = tokio::spawn(follower.drain.clone().until_signal(Duration::MAX));
+    until("the follower's tasks have ended", async || drained.is_finished()).await;
+
+    join_all(members.into_iter().chain([follower]).map(Running::stop)).await;
 }
 
 /// A lease can be granted, asked about and kept alive through any member.

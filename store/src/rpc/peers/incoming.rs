@@ -18,7 +18,7 @@ use super::transfer::store_checkpoint;
 use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, PROBE, Peers, SENDER, SENDER_URL, SERVICE, VERSION};
 use crate::engine::Engine;
 use crate::format;
-use crate::input::Input;
+use crate::input::{Input, RequestError};
 use crate::metrics::METRICS;
 use crate::raft::MemberId;
 use crate::shared::Shared;
@@ -140,12 +140,18 @@ where
                 if let Some((member, url)) = sender(&request).zip(url) {
                     service.peers.set_fallback_url(member, url);
                 }
-                match path {
-                    MESSAGES => service.messages(request).await,
-                    CHECKPOINT => service.checkpoint(request).await,
-                    PROBE => service.probe(request).await,
-                    _ => Err(Status::unimplemented("members have no such call")),
-                }
+
+                let response = async {
+                    match path {
+                        MESSAGES => service.messages(request).await,
+                        CHECKPOINT => service.checkpoint(request).await,
+                        PROBE => service.probe(request).await,
+                        _ => Err(Status::unimplemented("members have no such call")),
+                    }
+                };
+                // The stream from another follower is idle, and would delay the shutdown until its timeout.
+                let response = service.shared.stopped.run_until_cancelled(response).await;
+                response.ok_or(RequestError::Stopped)?
             });
             let mut grpc = Grpc::new(Raw).max_decoding_message_size(MAX_MESSAGE);
             Ok(grpc.client_streaming(call, request).await)
