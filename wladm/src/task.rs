@@ -19,12 +19,15 @@ pub(crate) fn spawn_restarting<F>(drain: &Drain, name: &'static str, task: impl 
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
+    let shutdown = drain.clone();
     drain.spawn_until_drain(name, async move {
         let mut delay = BACKOFF.initial;
         loop {
             let (started, attempt) = (tokio::time::Instant::now(), task());
-            // `contained` has logged a panic.
-            if let Ok(Err(error)) = process::contained(attempt).await {
+            // `contained` has logged a panic. At shutdown, a task fails because those that feed it have ended.
+            if let Ok(Err(error)) = process::contained(attempt).await
+                && !shutdown.is_draining()
+            {
                 warn!(task = name, "an agent task failed; restarting it: {error:#}");
             }
             delay = if started.elapsed() > BACKOFF.max { BACKOFF.initial } else { BACKOFF.next(delay) };
