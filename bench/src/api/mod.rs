@@ -25,7 +25,7 @@ use watches::Watchers;
 /// Flags of the API server benchmark.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Flags {
-    /// Directory of the Windlass binaries, built with the profile `production`.
+    /// Directory of the Windlass binaries, from an optimized build.
     #[arg(long, default_value = "target/production")]
     ours: PathBuf,
     /// The kube-apiserver binary to compare with.

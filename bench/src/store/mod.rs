@@ -17,7 +17,7 @@ use process::{Cluster, Peer};
 /// Flags of the store benchmark.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Flags {
-    /// The windlass-store binary, built with the profile `production`.
+    /// The windlass-store binary, from an optimized build.
     #[arg(long, default_value = "target/production/windlass-store")]
     ours: PathBuf,
     /// The etcd binary to compare with.
