@@ -1,5 +1,5 @@
 //! A small blocking netlink client for routes, addresses, links, WireGuard, conntrack and nftables. Requests take
-//! microseconds. `arp` and `packet` announce an address on its link.
+//! microseconds. `arp`, `ndp` and `packet` announce an address on its link.
 
 mod addresses;
 pub mod arp;
@@ -8,6 +8,7 @@ mod flows;
 mod links;
 mod mark_rule;
 mod message;
+pub mod ndp;
 mod nftables;
 pub mod packet;
 mod routes;

@@ -9,8 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use nix::sys::socket::{MsgFlags, recv, send};
 use tokio::io::unix::AsyncFd;
 
-use super::ndp;
-use crate::netlink::{Link, arp, packet};
+use crate::netlink::{Link, arp, ndp, packet};
 
 const MAX_FRAME_LENGTH: usize = 1514;
 

@@ -6,7 +6,6 @@ mod announcer;
 mod election;
 mod failover;
 mod listener;
-mod ndp;
 mod snapshot;
 
 use std::collections::BTreeSet;
@@ -25,7 +24,7 @@ pub use snapshot::remove_state;
 
 #[allow(deprecated)]
 pub use crate::compat::Held;
-use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp};
+use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp, ndp};
 
 fn label(link: &Link) -> Option<String> {
     let label = format!("{}{LABEL_SUFFIX}", link.name);

@@ -1,4 +1,4 @@
-//! NDP on the node's uplink: unsolicited neighbour advertisements for load-balancer addresses (RFC 4861, section 7.2.6),
+//! NDP for addresses that move between hosts: unsolicited neighbour advertisements (RFC 4861, section 7.2.6),
 //! and detection of another host that holds one of them (RFC 4862, section 5.4).
 
 use std::io;
@@ -10,12 +10,12 @@ use nix::sys::socket::{
     sockopt,
 };
 
-use crate::netlink::Link;
+use super::Link;
 
-pub(super) const ETHERTYPE_IPV6: u16 = 0x86dd;
+/// The EtherType of IPv6 frames.
+pub const ETHERTYPE_IPV6: u16 = 0x86dd;
 /// The next header, hop limit, type and code of an advertisement, by their offsets in the frame.
-pub(super) const ADVERTISEMENT_FILTER: [(u8, u8); 4] =
-    [(20, ICMPV6), (21, HOP_LIMIT), (54, ADVERTISEMENT), (55, 0)];
+pub const ADVERTISEMENT_FILTER: [(u8, u8); 4] = [(20, ICMPV6), (21, HOP_LIMIT), (54, ADVERTISEMENT), (55, 0)];
 
 const ICMPV6: u8 = 58;
 const SOLICITATION: u8 = 135;
@@ -31,7 +31,7 @@ const TARGET_HARDWARE_ADDRESS: u8 = 2;
 const HOP_LIMIT: u8 = 255;
 
 /// Sends one advertisement on a link. Links without an Ethernet address need none.
-pub(super) fn announce(link: &Link, address: Ipv6Addr) -> io::Result<()> {
+pub fn announce(link: &Link, address: Ipv6Addr) -> io::Result<()> {
     let Ok(hardware) = <[u8; 6]>::try_from(link.hardware.as_slice()) else { return Ok(()) };
     // The kernel fills in the checksum.
     let header = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
@@ -45,7 +45,7 @@ pub(super) fn announce(link: &Link, address: Ipv6Addr) -> io::Result<()> {
 
 /// The solicitation of duplicate address detection (RFC 4862, section 5.4.2). Its source is unspecified, so the holder
 /// replies to all nodes, even if the sender holds the address too.
-pub(super) fn probe(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+pub fn probe(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
     let target = address.octets();
     // The solicited-node multicast address (RFC 4291, section 2.7.1).
     let mut group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).octets();
@@ -59,7 +59,7 @@ pub(super) fn probe(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
 }
 
 /// The source MAC and the target of an advertisement, unless it is damaged or was routed (RFC 4861, section 7.1.2).
-pub(super) fn advertiser(frame: &[u8]) -> Option<([u8; 6], Ipv6Addr)> {
+pub fn advertiser(frame: &[u8]) -> Option<([u8; 6], Ipv6Addr)> {
     let (headers, payload) = frame.split_at_checked(HEADERS_LENGTH)?;
     let message = payload.get(..usize::from(u16::from_be_bytes([headers[18], headers[19]])))?;
     let target: [u8; 16] = message.get(8..usize::from(MESSAGE_LENGTH))?.try_into().ok()?;
