@@ -2,7 +2,7 @@
 //! certificates.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,9 +70,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds; port 0 picks a free one.
+    /// Binds as [`listen`](crate::listen) does; port 0 picks a free one.
     pub async fn bind(address: SocketAddr) -> std::io::Result<Self> {
-        Self::new(TcpListener::bind(address).await?)
+        Self::new(crate::listen(address)?)
     }
 
     /// Takes a listener that is already bound.
@@ -123,6 +123,11 @@ impl Server {
         let Self { listener, tls, is_public, max_connections, connections } = self;
         let permits = Arc::new(Semaphore::new(max_connections));
         let serve = |stream: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit| {
+            // A listener for both families sees an IPv4 client as `::ffff:a.b.c.d`.
+            let address = match address.ip().to_canonical() {
+                IpAddr::V4(ip) => SocketAddr::from((ip, address.port())),
+                IpAddr::V6(_) => address,
+            };
             let tls = tls.as_ref().map(Reloading::current);
             let router = router.clone();
             let connection = drain.child();
