@@ -15,6 +15,7 @@ use crate::flags::{Flags, HostArgs, OPS_PORT};
 use crate::metrics::Metrics;
 use crate::ops::ProxyHealth;
 use crate::pods::PodNetwork;
+use crate::pods::topology::IPV6_MINIMUM_MTU;
 use crate::reserved::ReservedArgs;
 use crate::sync::{Config, NodeNetwork};
 use crate::{cleanup, sysctl};
@@ -37,6 +38,14 @@ pub async fn start(
     ensure!(!has_wireguard || !flags.cluster_cidr.is_empty(), "--pod-network=wireguard needs --cluster-cidr");
     if reserved.ingress_user.is_some() && flags.pod_network == PodNetwork::None {
         warn!("--ingress-user has no effect with --pod-network=none");
+    }
+    let has_ipv6 = flags.cluster_cidr.iter().any(|range| range.addr().is_ipv6());
+    ensure!(
+        !has_ipv6 || host.pod_mtu.is_none_or(|mtu| mtu >= IPV6_MINIMUM_MTU),
+        "--pod-mtu must be at least {IPV6_MINIMUM_MTU}, since --cluster-cidr has an IPv6 range"
+    );
+    if host.pod_mtu.is_some() && flags.pod_network == PodNetwork::None {
+        warn!("--pod-mtu has no effect with --pod-network=none");
     }
     let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is not a domain name")?;
     let stubs = StubDomains::new(flags.dns_stub_domain, &zone, &flags.cluster_dns)
@@ -71,6 +80,7 @@ pub async fn start(
         dns: flags.cluster_dns.iter().map(|address| SocketAddr::new(*address, dns::PORT)).collect(),
         translates_dns: true,
         pod_network: flags.pod_network,
+        pod_mtu: host.pod_mtu.filter(|_| flags.pod_network != PodNetwork::None),
         cni_directory: flags.cni_conf_dir.clone(),
         cni_state: flags.cni_state_dir,
         cni_results: (flags.pod_network != PodNetwork::None).then(|| flags.cni_cache_dir.join("results")),

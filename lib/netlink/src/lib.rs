@@ -29,7 +29,7 @@ pub use links::{Neighbour, NeighbourTable, Vxlan};
 pub use mark_rule::MarkRule;
 pub use message::{Message, attribute, attributes, encode, nested};
 pub use nftables::{GET_TABLE, generation_of};
-pub use routes::{Route, ServiceRoute, Target};
+pub use routes::{Route, RouteOptions, ServiceRoute, Target};
 
 /// The index of the loopback interface in every network namespace.
 pub const LOOPBACK: u32 = 1;

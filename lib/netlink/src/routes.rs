@@ -10,10 +10,11 @@ use libc::{RT_SCOPE_LINK, RT_SCOPE_UNIVERSE, RTM_DELROUTE, RTM_NEWROUTE, RTN_UNI
 use super::addresses::PROXY_METRIC;
 use super::message::fixed;
 use super::rtnetlink::{address, family, octets};
-use super::{CREATE, Message, REPLACE, Socket, attribute};
+use super::{CREATE, Message, REPLACE, Socket, attribute, encode};
 
 // From `linux/rtnetlink.h`; libc lacks them on some targets.
 const RTA_VIA: u16 = 18;
+const RTAX_MTU: u16 = 2;
 const RTNH_F_ONLINK: u32 = 4;
 /// The protocol number that marks the proxy's routes (`proto 87` in `ip route`). No routing daemon uses it.
 const PROXY_PROTOCOL: u8 = 87;
@@ -38,6 +39,16 @@ pub struct Route {
     pub to: IpNet,
     /// The next hop.
     pub target: Target,
+}
+
+/// How a [`Route`] sends its packets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct RouteOptions {
+    /// The index of the tunnel device, on whose link the next hop is taken to be.
+    pub tunnel: Option<u32>,
+    /// The MTU, if it is not that of the interface.
+    pub mtu: Option<u32>,
 }
 
 impl Route {
@@ -193,6 +204,11 @@ impl Socket {
 
     /// All routes that the proxy owns, each with the index of its tunnel device if it has one.
     pub fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
+        Ok(self.routes_with_options()?.into_iter().map(|(route, options)| (route, options.tunnel)).collect())
+    }
+
+    /// All routes that the proxy owns, each with its options.
+    pub fn routes_with_options(&mut self) -> io::Result<Vec<(Route, RouteOptions)>> {
         let is_listed = |route: &Entry| {
             route.header.protocol == PROXY_PROTOCOL && route.number(libc::RTA_PRIORITY) != Some(DEVICE_METRIC)
         };
@@ -202,9 +218,18 @@ impl Socket {
                 None => Target::Nowhere,
             };
             let tunnel = route.number(libc::RTA_OIF).filter(|_| route.header.flags & RTNH_F_ONLINK != 0);
-            Some((Route { to: route.to, target }, tunnel))
+            let metrics = attribute(&route.fields, libc::RTA_METRICS).unwrap_or_default();
+            let mtu = fixed(metrics, RTAX_MTU).map(u32::from_ne_bytes);
+            Some((Route { to: route.to, target }, RouteOptions { tunnel, mtu }))
         });
         Ok(routes.collect())
+    }
+
+    /// Adds a route, or replaces the proxy's route to the same range.
+    pub fn add_route_with(&mut self, route: &Route, options: RouteOptions) -> io::Result<()> {
+        let metrics = |mtu: u32| encode(RTAX_MTU, &mtu.to_ne_bytes());
+        let message = route.message(RTM_NEWROUTE, options.tunnel);
+        self.request(&message.optional(libc::RTA_METRICS, options.mtu.map(metrics))).map(drop)
     }
 
     /// The single addresses that are routed straight to a link, each after the link's index.
@@ -238,7 +263,7 @@ impl Socket {
 
     /// Adds a route, as `onlink` through the device `tunnel` if that is given.
     pub fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
-        self.request(&route.message(RTM_NEWROUTE, tunnel)).map(drop)
+        self.add_route_with(route, RouteOptions { tunnel, mtu: None })
     }
 
     /// Routes a range to a device without a next hop. The route ends with the device, and [`Self::routes`] omits it.

@@ -7,18 +7,27 @@ use tracing::info;
 
 use super::topology::Topology;
 use super::vxlan;
-use crate::netlink::{Route, Socket};
+use crate::netlink::{Route, RouteOptions, Socket, Target};
 
 /// Applies tunnels and routes. One that fails does not keep the others from being applied.
 pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> {
-    let mut desired: BTreeSet<_> = topology.routes.iter().map(|route| (*route, None)).collect();
+    let with_options = |(route, tunnel): (Route, Option<u32>)| {
+        let mut options = RouteOptions::default();
+        options.tunnel = tunnel;
+        options.mtu = topology.direct_mtu.filter(|_| tunnel.is_none() && route.target != Target::Nowhere);
+        (route, options)
+    };
+    let mut desired: BTreeSet<_> = topology.routes.iter().map(|route| with_options((*route, None))).collect();
     let mut outcome = Ok(());
-    let devices = vxlan::apply(socket, topology, &mut outcome).map(|tunnelled| desired.extend(tunnelled));
+    let devices = vxlan::apply(socket, topology, &mut outcome)
+        .map(|tunnelled| desired.extend(tunnelled.into_iter().map(with_options)));
     outcome = devices.and(outcome);
-    let present: BTreeSet<_> = socket.routes_with_tunnels()?.into_iter().collect();
-    for (route, tunnel) in desired.difference(&present) {
-        match socket.add_route_through(route, *tunnel) {
-            Ok(()) => info!(to = %route.to, target = ?route.target, tunnel, "added a route"),
+    let present: BTreeSet<_> = socket.routes_with_options()?.into_iter().collect();
+    for (route, options) in desired.difference(&present) {
+        match socket.add_route_with(route, *options) {
+            Ok(()) => {
+                info!(to = %route.to, target = ?route.target, tunnel = options.tunnel, mtu = options.mtu, "added a route")
+            }
             Err(error) => outcome = Err(with_context(route, &error)),
         }
     }

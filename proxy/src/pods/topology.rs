@@ -17,7 +17,7 @@ use crate::nft::Family;
 /// The MTU where the node's interface is unknown; also the default of the CNI plugins.
 pub(super) const ETHERNET_MTU: u32 = 1500;
 /// The kernel disables IPv6 on a link with a lower MTU (RFC 8200, section 5).
-const IPV6_MINIMUM_MTU: u32 = 1280;
+pub(crate) const IPV6_MINIMUM_MTU: u32 = 1280;
 
 /// The values of `--pod-network`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -104,6 +104,10 @@ pub(crate) struct Topology {
     /// Node addresses on a path that may not carry pod addresses.
     pub(super) indirect_nodes: BTreeSet<IpAddr>,
     pub pod_mtu: u32,
+    /// The lowest MTU of the interfaces with the node's addresses.
+    pub(super) interface_mtu: u32,
+    /// The MTU of the routes that need no tunnel, if `--pod-mtu` lowers it.
+    pub(super) direct_mtu: Option<u32>,
     /// The peers on the node's link.
     pub probes: Probes,
     pub disables_checksum_offload: bool,
@@ -172,10 +176,9 @@ impl Topology {
             tunnel.is_standby = mode == PodNetwork::Auto && tunnel.remotes.is_empty();
         }
         let interfaces = Family::ALL.into_iter().filter_map(|family| first(own, family));
-        let mtus = interfaces
-            .map(|item| underlay.mtu(item))
-            .chain(plan.tunnels.values().filter(|item| !item.is_standby).map(|item| item.mtu));
-        plan.pod_mtu = mtus.min().unwrap_or(ETHERNET_MTU).max(floor);
+        plan.interface_mtu = interfaces.map(|item| underlay.mtu(item)).min().unwrap_or(ETHERNET_MTU);
+        let tunnels = plan.tunnels.values().filter(|item| !item.is_standby).map(|item| item.mtu);
+        plan.pod_mtu = tunnels.fold(plan.interface_mtu, u32::min).max(floor);
         plan
     }
 
@@ -192,6 +195,17 @@ impl Topology {
             own_ranges,
             mesh: Some(mesh),
             ..Self::default()
+        }
+    }
+
+    /// Applies `--pod-mtu`. Running pods keep their MTU, so routes and tunnels get the limit too: the node then
+    /// tells such a pod to send smaller packets.
+    pub(crate) fn limit_mtu(&mut self, limit: u32) {
+        let limit = limit.max(minimum_mtu(&self.own_ranges));
+        self.direct_mtu = (limit < self.interface_mtu).then_some(limit);
+        self.pod_mtu = self.pod_mtu.min(limit);
+        for tunnel in self.tunnels.values_mut() {
+            tunnel.mtu = tunnel.mtu.min(limit);
         }
     }
 }
@@ -247,6 +261,28 @@ mod tests {
         let plan = Topology::plan(&nodes, mode, &underlay, &Paths::new());
         let remotes = plan.tunnels.values().flat_map(|item| &item.remotes);
         (remotes.map(|(range, to)| format!("{range}>{to}")).collect::<Vec<_>>().join(" "), plan.pod_mtu)
+    }
+
+    #[test]
+    fn a_limit_only_lowers_the_mtu_and_keeps_ipv6_working() {
+        let local = IpAddr::from([10, 0, 0, 1]);
+        for (range, limit, pods_and_tunnel, direct) in [
+            ("10.244.1.0/24", 1000, 1000, Some(1000)),
+            ("fd44:1::/64", 1000, 1280, Some(1280)),
+            ("10.244.1.0/24", 1480, 1450, Some(1480)),
+            ("10.244.1.0/24", 9000, 1450, None),
+        ] {
+            let mut plan = Topology {
+                own_ranges: vec![range.parse().unwrap()],
+                tunnels: [(local, Tunnel { mtu: 1450, ..Tunnel::default() })].into(),
+                pod_mtu: 1450,
+                interface_mtu: 1500,
+                ..Topology::default()
+            };
+            plan.limit_mtu(limit);
+            assert_eq!([plan.pod_mtu, plan.tunnels[&local].mtu], [pods_and_tunnel; 2], "{range} {limit}");
+            assert_eq!(plan.direct_mtu, direct, "{range} {limit}");
+        }
     }
 
     #[test]

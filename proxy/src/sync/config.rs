@@ -20,6 +20,7 @@ pub(crate) struct Config {
     pub dns: Vec<SocketAddr>,
     pub translates_dns: bool,
     pub pod_network: PodNetwork,
+    pub pod_mtu: Option<u32>,
     pub cni_directory: PathBuf,
     pub cni_state: PathBuf,
     pub cni_results: Option<PathBuf>,

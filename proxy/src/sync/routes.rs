@@ -54,8 +54,21 @@ impl RouteReconciler {
             Topology::plan(&host.nodes, host.config.pod_network, &underlay, &self.paths.borrow())
         };
         topology.disables_checksum_offload = !host.config.has_checksum_offload;
+        if let Some(limit) = host.config.pod_mtu {
+            topology.limit_mtu(limit);
+        }
         if topology == self.topology {
             return false;
+        }
+
+        if topology.pod_mtu != self.topology.pod_mtu
+            && let Some(wanted) = host.config.pod_mtu.filter(|wanted| *wanted != topology.pod_mtu)
+        {
+            warn!(
+                wanted,
+                used = topology.pod_mtu,
+                "--pod-mtu is above what the node's interface and tunnels carry, or below IPv6's minimum"
+            );
         }
         rules.set_topology(&topology);
         publish(&self.probes, topology.probes.clone());

@@ -2,6 +2,7 @@
 
 mod fallback;
 mod ingress;
+mod pod_mtu;
 mod site;
 mod wireguard;
 
