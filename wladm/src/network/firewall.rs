@@ -115,24 +115,33 @@ impl Firewall {
         }
     }
 
-    /// How to open `ports` of `protocol`, `tcp` or `udp`.
-    pub(crate) fn open_ports(&self, protocol: &str, ports: &[u16]) -> String {
+    /// How to open `ports` of `protocol`, `tcp` or `udp`, to the other nodes alone: whoever reaches VXLAN's port can
+    /// send packets into the pod network.
+    pub(crate) fn open_ports(&self, protocol: &str, ports: &[u16], ipv4: bool) -> String {
         let list = comma_separated(ports);
-        match self {
+        let (family, ip) = if ipv4 { ("ipv4", "ip") } else { ("ipv6", "ip6") };
+        let command = match self {
             Self::Firewalld => {
-                let flags = Vec::from_iter(ports.iter().map(|port| format!("--add-port={port}/{protocol}")));
-                format!("run `firewall-cmd --permanent {} && firewall-cmd --reload`", flags.join(" "))
+                let rule = |port| {
+                    format!(
+                        "--add-rich-rule='rule family={family} source address=NODES port protocol={protocol} \
+                         port={port} accept'"
+                    )
+                };
+                let rules = Vec::from_iter(ports.iter().map(rule)).join(" ");
+                format!("firewall-cmd --permanent {rules} && firewall-cmd --reload")
             }
-            Self::Ufw => format!("run `ufw prepend allow {list}/{protocol}`"),
+            Self::Ufw => format!("ufw prepend allow proto {protocol} from NODES to any port {list}"),
             Self::Iptables(binary) => {
-                format!(
-                    "run `{binary} -I INPUT -p {protocol} -m multiport --dports {list} -j ACCEPT`, {PERSIST}"
-                )
+                format!("{binary} -I INPUT -s NODES -p {protocol} -m multiport --dports {list} -j ACCEPT")
             }
             Self::Nftables(chain) => {
-                format!("run `nft insert rule {chain} {protocol} dport '{{ {list} }}' accept`, {PERSIST}")
+                format!("nft insert rule {chain} {ip} saddr NODES {protocol} dport '{{ {list} }}' accept")
             }
-        }
+        };
+
+        let remedy = format!("run `{command}` with each other node's address as NODES");
+        if matches!(self, Self::Firewalld | Self::Ufw) { remedy } else { format!("{remedy}, {PERSIST}") }
     }
 }
 
@@ -147,6 +156,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn no_remedy_opens_a_port_to_every_source() {
+        for (firewall, source) in [
+            (Firewall::Firewalld, "family=ipv6 source address=NODES"),
+            (Firewall::Ufw, "from NODES"),
+            (Firewall::Iptables("ip6tables"), "-s NODES"),
+            (Firewall::Nftables("inet own input".to_owned()), "ip6 saddr NODES"),
+        ] {
+            let remedy = firewall.open_ports("udp", &[8472], false);
+            assert!(remedy.contains(source), "{remedy}");
+        }
+    }
 
     #[test]
     fn a_firewall_is_named_by_the_tool_that_manages_it() {

@@ -323,8 +323,9 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
             "PodsUnreachable",
             format!("{} nodes cannot reach the pods of {name} and miss no other node, so the fault is probably there", node.missed_by.len()),
             format!(
-                "run `wladm status` on {name}, and check that its firewall and network admit the pod ranges and UDP port \
-                 8472, or 8473 with WireGuard"
+                "run `wladm status` on {name}, and check that its firewall and network admit the pod ranges, and UDP port \
+                 {} from the other nodes only",
+                if view.record.config.has_wireguard() { defaults::port::WIREGUARD } else { defaults::port::VXLAN }
             ),
         ));
     }

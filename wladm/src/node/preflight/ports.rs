@@ -80,7 +80,7 @@ pub(super) fn closed(host: &Host) -> Vec<String> {
             "{name} closes {} port {} to unknown hosts: unless it admits the other nodes, {}",
             protocol.to_uppercase(),
             comma_separated(&ports),
-            firewall.open_ports(protocol, &ports)
+            firewall.open_ports(protocol, &ports, address.is_ipv4())
         )
     };
     ["tcp", "udp"].into_iter().zip(closed).filter(|(_, ports)| !ports.is_empty()).map(warning).collect()
