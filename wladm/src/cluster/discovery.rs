@@ -65,7 +65,7 @@ pub(super) async fn unverified_client(address: IpAddr) -> Result<Client> {
     connect::client(&SocketAddr::new(address, API_PORT).to_string(), &cas, Credentials::default())
 }
 
-fn pem(certificate: &CertificateDer<'_>) -> String {
+pub(crate) fn pem(certificate: &CertificateDer<'_>) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(certificate))
 }
 

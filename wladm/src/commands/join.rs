@@ -90,6 +90,13 @@ pub async fn run(mut args: JoinArgs) -> Result<()> {
     start(&mut host, grant, args.host.timeout, &mut progress)
         .await
         .map_err(|error| setup::with_diagnosis(&host, &error))?;
+    match preflight::nat::separated_workers(&host).await {
+        Ok(None) => {}
+        Ok(Some(warning)) => progress.note(&format!("Warning: {warning}.")),
+        Err(error) => {
+            progress.note(&format!("Warning: cannot look for workers behind another NAT: {error:#}"))
+        }
+    }
     args.verify.run(&host, &mut progress, args.host.timeout).await?;
     // `wladm apply` may have begun what this run has completed.
     files::remove(Path::new(super::model::observe::INSTALLING))?;
@@ -123,11 +130,12 @@ pub(super) async fn plan(
             machine.address = host.cluster.public_address(machine).unwrap_or(machine.address);
         }
     }
-    let findings = [
-        args.examine(&host)?,
-        preflight::control_planes(&dialling).await,
-        conflicts(&grant.contact.client, &host).await?.into(),
-    ];
+    let client = &grant.contact.client;
+    let is_known = has_node(client, &host.machine.name).await?;
+    let local = args.examine(&host)?;
+    let (control_planes, nat) =
+        tokio::join!(preflight::control_planes(&dialling), preflight::nat::examine(&host, is_known));
+    let findings = [local, control_planes, nat, conflicts(client, &host, is_known).await?.into()];
     Findings::from_iter(findings).report(progress)?;
     Ok((host, grant))
 }
@@ -177,17 +185,19 @@ async fn admit(server: &str, token: &Token, control_plane: bool) -> Result<JoinG
     Ok(JoinGrant { cluster, contact, keys })
 }
 
+async fn has_node(client: &Client, name: &str) -> Result<bool> {
+    Ok(network::is_dns_name(name) && client.api::<Node>().get(&Key::new("", name)).await?.is_some())
+}
+
 /// Reports other nodes that have this host's name or address.
-async fn conflicts(client: &Client, host: &Host) -> Result<Problems> {
+async fn conflicts(client: &Client, host: &Host, has_node: bool) -> Result<Problems> {
     let own = &host.machine;
     let mut problems = Vec::new();
     let review = client.api().create(&SelfSubjectReview::default()).await?;
     let groups = review.status.and_then(|status| status.user_info?.groups).unwrap_or_default();
     let scope = NodeScope::of(&groups, &own.name);
     let is_taken = host.cluster.store_members().any(|one| one.name == own.name)
-        || scope != NodeScope::ThisNode
-            && network::is_dns_name(&own.name)
-            && client.api::<Node>().get(&Key::new("", &own.name)).await?.is_some();
+        || scope != NodeScope::ThisNode && has_node;
     if scope == NodeScope::OtherNode {
         problems
             .push(format!("this token was made for another node than {}: give that with --name", own.name));

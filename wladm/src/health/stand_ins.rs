@@ -12,15 +12,17 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{Instrument, info};
 
-use super::Outcome;
 use super::causes::{Path, Symptom};
 use super::peers::Peer;
+use super::{Failure, Outcome};
 use crate::cluster::record::Cluster;
 use crate::command::run_line;
 use crate::config::{BuiltIn, Component, Config};
 use crate::machine::API_PORT;
 use crate::network::endpoint::Endpoint;
 use crate::network::probes;
+use crate::node::Host;
+use crate::node::nat::{self, Nat};
 
 /// Where the last address of each pod range accepts connections. Agents of all releases must agree on both.
 const RESPONDER_PORT: u16 = 80;
@@ -70,6 +72,9 @@ impl StandIns {
             connected.map_err(|_| (Symptom::Forwarding, address.is_ipv4()))?;
         }
         let results = join_all(peers.iter().map(|peer| self.reach(peer, cluster))).await;
+        if let Some(failure) = behind_nat(peers, &results, cluster).await {
+            return Ok(Outcome::Failed(failure));
+        }
         let (mut reached, mut names, mut target) = (0, Vec::new(), None);
         for (peer, result) in peers.iter().zip(results) {
             match result {
@@ -147,6 +152,22 @@ impl StandIns {
             Err(_) => Err((Symptom::DnsSilent { address }, address.is_ipv4())),
         }
     }
+}
+
+/// Blames NAT if a worker without WireGuard misses a peer, reaches no control plane's pods, and is seen behind NAT.
+/// The other nodes then leave it out of their checks, as one that reports a fault of its own.
+async fn behind_nat(peers: &[Peer], results: &[Reach], cluster: &Cluster) -> Option<Failure> {
+    let reached = peers.iter().zip(results).filter(|(_, result)| matches!(result, Reach::Reached));
+    let reached = Vec::from_iter(reached.map(|(peer, _)| &peer.name));
+    let has_control_plane = cluster.control_planes.iter().any(|machine| reached.contains(&&machine.name));
+    if reached.len() == peers.len() || has_control_plane || !nat::breaks_pod_network(&cluster.config) {
+        return None;
+    }
+
+    let host = spawn_blocking(Host::open).await.ok()?.ok().filter(|host| !host.machine.control_plane)?;
+    let found = Nat::find(&nat::observe(&host).await)?;
+    let cause = format!("pods of this node cannot reach those of other networks, since {}", found.evidence());
+    Some(Failure::new("BehindNAT", cause, nat::remedy()))
 }
 
 fn may_be_behind_nat(node: &str, cluster: &Cluster) -> bool {

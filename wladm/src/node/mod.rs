@@ -26,6 +26,7 @@ mod host;
 pub(crate) mod journal;
 pub mod members;
 mod mounts;
+pub(crate) mod nat;
 pub(crate) mod pod_traces;
 mod scheduler;
 

@@ -48,6 +48,9 @@ use crate::scheme::Scheme;
 use crate::storage::is_custom;
 use crate::{network_report, offload};
 
+/// A request with this header gets its source address back in it. wladm finds NAT with that.
+const CLIENT_ADDRESS: &str = "windlass-client-address";
+
 /// What serves REST.
 pub(crate) struct Rest {
     pub(crate) filters: Arc<Chain>,
@@ -70,6 +73,7 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let negotiated = negotiate(request.headers(), &query, Offer::ANY).unwrap_or_default();
     let context =
         Context::new(request.headers().get("audit-id").and_then(|id| id.to_str().ok()), &route.access);
+    let client_address = requested_client_address(&request);
     let socket = WebSocketUpgrade::requested(&mut request, &route);
     let revocation = rest.filters.authenticator.revocations.subscribe(request.extensions().get());
     if let Some(revocation) = revocation.as_ref().filter(|_| request.headers().contains_key(header::UPGRADE))
@@ -117,7 +121,16 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     if let Some(flow) = context.flow.get() {
         flow.set_headers(headers);
     }
+    if let Some(address) = client_address {
+        headers.insert(CLIENT_ADDRESS, address);
+    }
     response
+}
+
+fn requested_client_address(request: &http::Request<Body>) -> Option<HeaderValue> {
+    request.headers().get(CLIENT_ADDRESS)?;
+    let peer = request.extensions().get::<process::server::Peer>()?;
+    HeaderValue::from_str(&peer.address.ip().to_canonical().to_string()).ok()
 }
 
 async fn dispatch(

@@ -5,6 +5,7 @@ mod cni;
 mod directories;
 mod filesystems;
 mod names;
+pub(crate) mod nat;
 pub(crate) mod other_cluster;
 mod ports;
 mod proposal;
