@@ -7,6 +7,7 @@ mod checkpoint;
 mod container_logs;
 mod exposition;
 mod journal;
+mod listeners;
 mod log_query;
 mod network;
 mod node_logs;
@@ -23,7 +24,6 @@ mod volume_metrics;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::Context;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -115,8 +115,9 @@ pub(crate) async fn serve(
     crate::metrics::register_start_counters();
 
     let address = SocketAddr::new(settings.address, settings.port);
-    let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-    let server = server.with_tls(tls::server(settings)?);
+    let node_address = pods.shared().node.addresses.first().and_then(|first| first.parse().ok());
+    let listeners = listeners::bind(address, node_address)?;
+    let tls = tls::server(settings)?;
     let node = pods.shared().node.name.clone();
     let client_cas = tls::ClientCas::new(settings)?;
     let context = ServerState {
@@ -132,7 +133,12 @@ pub(crate) async fn serve(
         usage: Arc::default(),
         system_usage: Arc::default(),
     };
-    drain.spawn("kubelet api", server.run(router(context, health), drain.clone()));
+
+    let router = router(context, health);
+    for listener in listeners {
+        let server = Server::new(listener)?.with_tls(tls.clone());
+        drain.spawn("kubelet api", server.run(router.clone(), drain.clone()));
+    }
     Ok(())
 }
 

@@ -84,7 +84,8 @@ pub(crate) struct Settings {
     /// they get its upstream servers.
     #[arg(long, value_name = "FILE", default_value = RESOLV_CONF)]
     pub(crate) resolv_conf: PathBuf,
-    /// Address that the kubelet API listens on.
+    /// Address that the kubelet API listens on. `::` serves both IP families. `0.0.0.0` serves IPv4, and also the
+    /// node's first address if that is IPv6.
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub(crate) address: IpAddr,
     /// Port of the kubelet API.
