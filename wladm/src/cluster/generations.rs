@@ -1,7 +1,7 @@
 //! The defaults that could disturb a running cluster, and so apply only to clusters created with them.
 
 /// The generation of a new cluster.
-pub(crate) const CURRENT_DEFAULTS: u32 = 5;
+pub(crate) const CURRENT_DEFAULTS: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Feature {
@@ -21,10 +21,11 @@ pub(crate) enum Feature {
     IngressIsolation,
     TraefikRestrictions,
     NodeNames,
+    DualStackListeners,
 }
 
 /// Each feature, with the first generation that has it by default.
-const TABLE: [(Feature, u32, &str); 16] = [
+const TABLE: [(Feature, u32, &str); 17] = [
     (Feature::AllReservedPorts, 1, "more reserved ports, such as 22"),
     (Feature::KernelTunables, 2, "kernel tunables, including reboot on panic"),
     (Feature::CniDirectories, 2, "CNI plugins in /opt/cni/bin, or a private CNI directory"),
@@ -45,6 +46,7 @@ const TABLE: [(Feature, u32, &str); 16] = [
     ),
     (Feature::TraefikRestrictions, 5, "routes that close if a restriction of Traefik's cannot be applied"),
     (Feature::NodeNames, 5, "the nodes' names in cluster DNS"),
+    (Feature::DualStackListeners, 6, "listeners on 0.0.0.0 that also serve IPv6"),
 ];
 
 impl super::record::Cluster {

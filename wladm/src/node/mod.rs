@@ -29,6 +29,7 @@ mod mounts;
 pub(crate) mod nat;
 pub(crate) mod pod_traces;
 mod scheduler;
+mod wildcards;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

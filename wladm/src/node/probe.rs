@@ -63,7 +63,7 @@ async fn component(service: &Service, query: &str) -> Result<()> {
 fn endpoints(service: &Service) -> Vec<String> {
     let flag = |prefix: &str| service.arguments.iter().find_map(|one| one.strip_prefix(prefix));
     let plain = |port: u16, path: &str| match flag("--ops-bind-address=") {
-        Some(address) => format!("http://{address}{path}"),
+        Some(address) => format!("http://{}{path}", on_loopback(address)),
         None => format!("http://127.0.0.1:{port}{path}"),
     };
     let with_secure = |port: u16, path: &str| {
@@ -78,7 +78,7 @@ fn endpoints(service: &Service) -> Vec<String> {
     match service.name.as_str() {
         "store" => {
             let server = flag("--listen-metrics-urls=").and_then(|urls| urls.split(',').next());
-            Vec::from_iter(server.map(|server| format!("{server}/health")))
+            Vec::from_iter(server.map(|server| format!("{}/health", on_loopback(server))))
         }
         "scheduler" => with_secure(port::SCHEDULER_OPS, "/readyz"),
         "controller-manager" => with_secure(port::CONTROLLER_MANAGER_OPS, "/healthz"),
@@ -88,6 +88,11 @@ fn endpoints(service: &Service) -> Vec<String> {
         ingress::CONTROLLER_SERVICE => vec![plain(ingress::CONTROLLER_OPS_PORT, "/readyz")],
         _ => Vec::new(),
     }
+}
+
+/// `::` also serves IPv4's loopback, which a host has even if IPv6 is turned off.
+fn on_loopback(listener: &str) -> String {
+    listener.replace("[::]", "127.0.0.1")
 }
 
 #[cfg(test)]
@@ -104,7 +109,7 @@ mod tests {
     #[test]
     fn endpoints_follow_the_configured_flags() {
         let mut host = Host::example(std::path::Path::new("/"));
-        let moved = vec!["--ops-bind-address=127.0.0.1:9000".to_owned()];
+        let moved = vec!["--ops-bind-address=[::]:9000".to_owned()];
         host.cluster.config.extra_flags.insert(Component::Proxy, moved);
         let of = |component| endpoints(&services::component(&host, component));
         assert_eq!(of(Component::Store), ["http://127.0.0.1:2381/health"]);

@@ -9,7 +9,7 @@ use super::help::FlagFilter;
 use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd};
 use super::supervisor::Supervisor;
-use super::{Condition, Host, Service, hardened, ingress, store_user};
+use super::{Condition, Host, Service, hardened, ingress, store_user, wildcards};
 use crate::cluster::generations::Feature;
 use crate::config::{BuiltIn, Component, Config};
 use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
@@ -118,6 +118,7 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
     if component == Component::Kubelet {
         host.settings.add_to_kubelet(&mut arguments);
     }
+    wildcards::apply(host, component, &mut arguments);
     (Service { after, ..service(component.name(), &filter.binary, arguments) }, filter.dropped.clone())
 }
 
