@@ -40,10 +40,10 @@ pub(super) fn in_use(host: &Host) -> Findings {
     let mut problems: Vec<_> = ports
         .chain([LOCAL_API.port()])
         .chain(ingress::has_controller_service(host).then_some(ingress::CONTROLLER_OPS_PORT))
-        .filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err())
+        .filter(|port| is_in_use(*port, TcpListener::bind))
         .map(|port| format!("TCP port {port} is in use: stop what `ss -tlnp sport = {port}` shows"))
         .collect();
-    let is_taken = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err();
+    let is_taken = |port| is_in_use(port, UdpSocket::bind);
     let has_dns = config.has(BuiltIn::Proxy) && config.has(BuiltIn::Dns);
     for (port, is_needed) in [(port::DNS, has_dns), (port::WIREGUARD, config.has_wireguard())] {
         if is_needed && is_taken(port) {
@@ -58,6 +58,13 @@ pub(super) fn in_use(host: &Host) -> Findings {
         )
     });
     Findings { problems, warnings: warning.into_iter().collect(), ..Findings::default() }
+}
+
+/// Whether a socket of either IP family has the port. A kernel may lack IPv6.
+fn is_in_use<S>(port: u16, bind: fn(SocketAddr) -> io::Result<S>) -> bool {
+    let failure = |any: IpAddr| bind(SocketAddr::new(any, port)).err().map(|error| error.kind());
+    failure(Ipv4Addr::UNSPECIFIED.into()).is_some()
+        || failure(Ipv6Addr::UNSPECIFIED.into()) == Some(io::ErrorKind::AddrInUse)
 }
 
 /// Warns of ports that the host's firewall closes to an unknown source. Its rules may yet admit the other nodes, which
@@ -143,6 +150,14 @@ fn unreachable(results: &[(SocketAddr, io::Result<()>)]) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_port_that_is_taken_in_one_family_is_in_use() {
+        for address in ["127.0.0.1:0", "[::1]:0"] {
+            let other = TcpListener::bind(address).unwrap();
+            assert!(is_in_use(other.local_addr().unwrap().port(), TcpListener::bind), "{address}");
+        }
+    }
 
     #[test]
     fn one_reachable_control_plane_is_enough() {
