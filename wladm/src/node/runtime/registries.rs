@@ -19,6 +19,8 @@ type Registries = BTreeMap<String, Registry>;
 
 /// The first line of the `hosts.toml` files that wladm may remove again.
 const GENERATED: &str = "# Written by wladm from the cluster's configuration.\n";
+/// A version of containerd for each form in which a `hosts.toml` is written.
+const DIALECTS: [Version; 3] = [(1, 6), (2, 0), (2, 4)];
 
 /// How containerd gets a registry's username and password. Each way is tied to one host, unlike the credentials in a
 /// kubelet's request, which containerd also offers to every mirror.
@@ -58,8 +60,8 @@ pub(super) fn write(
         }
         let is_written_from = |all: &Registries| {
             let matches =
-                |login| comparable(&present).eq(comparable(&hosts_file(&name, all, containerd, login)));
-            all.contains_key(&name) && [Login::Setting, Login::Header].into_iter().any(matches)
+                |version| comparable(&present).eq(comparable(&hosts_file(&name, all, containerd, version)));
+            all.contains_key(&name) && DIALECTS.into_iter().any(matches)
         };
         if !is_written_from(earlier) && !is_written_from(wanted) {
             let copy = edits::save_copy(host, &format!("{name}.hosts.toml"), &present)?;
@@ -86,10 +88,7 @@ pub(super) fn write(
                 (None, None) => false,
             };
         }
-        files::write_secret(
-            &directory.join("hosts.toml"),
-            hosts_file(name, wanted, containerd, Login::of(version)),
-        )?;
+        files::write_secret(&directory.join("hosts.toml"), hosts_file(name, wanted, containerd, version))?;
     }
     Ok(notes)
 }
@@ -99,7 +98,8 @@ fn comparable(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !matches!(*line, "override_path = true" | "server = \"https://_default\""))
 }
 
-fn hosts_file(name: &str, all: &Registries, containerd: Containerd, login: Login) -> String {
+fn hosts_file(name: &str, all: &Registries, containerd: Containerd, version: Version) -> String {
+    let login = Login::of(version);
     let access = |name: &str| {
         let Some(registry) = all.get(name) else { return String::new() };
         let path = |file: &str| format!("{}/{name}/{file}", containerd.registries);
@@ -125,18 +125,47 @@ fn hosts_file(name: &str, all: &Registries, containerd: Containerd, login: Login
     }
     // containerd 1.6 rejects a file without this table.
     text += &format!("{}\n[host]\n", access(name));
+
+    // containerd 1 ignores a file with an IPv6 address in a table's header. It takes dotted keys, in their order.
+    let is_dotted = version < (2, 0) && all[name].mirrors.iter().any(|mirror| mirror.contains('['));
     for mirror in &all[name].mirrors {
         let mut parts = mirror.trim_end_matches('/').split('/').skip(2);
         let server = parts.next().unwrap_or_default();
-        text += &format!(
-            "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n{}",
-            inline(&json!(mirror)),
+        let mut settings = format!(
+            "capabilities = [\"pull\", \"resolve\"]\n{}",
             access(all.keys().find(|name| contacted(name) == server).map_or(server, String::as_str))
         );
         // containerd appends /v2 to a path, which is wrong for one that has the API's root and goes on.
         if parts.skip_while(|part| *part != "v2").count() > 1 {
-            text += "override_path = true\n";
+            settings += "override_path = true\n";
+        }
+
+        let key = inline(&json!(mirror));
+        if is_dotted {
+            text.extend(settings.lines().map(|line| format!("{key}.{line}\n")));
+        } else {
+            text += &format!("\n[host.{key}]\n{settings}");
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Registry;
+
+    #[test]
+    fn containerd_1_gets_no_ipv6_address_in_a_tables_header() {
+        let containerd = Containerd::of(&Host::example(std::path::Path::new("/"))).unwrap();
+        let mirrors = vec!["http://[fd00::1]:5000".to_owned(), "https://mirror.test".to_owned()];
+        let all = Registries::from([("a.test".to_owned(), Registry { mirrors, ..Registry::default() })]);
+        let file = |version| hosts_file("a.test", &all, containerd, version);
+
+        let dotted = "[host]\n\
+                      \"http://[fd00::1]:5000\".capabilities = [\"pull\", \"resolve\"]\n\
+                      \"https://mirror.test\".capabilities = [\"pull\", \"resolve\"]\n";
+        assert!(file((1, 7)).ends_with(dotted), "{}", file((1, 7)));
+        assert!(file((2, 0)).contains("\n[host.\"http://[fd00::1]:5000\"]\n"));
+    }
 }
