@@ -104,6 +104,9 @@ async fn run() -> anyhow::Result<()> {
     let auditing = Drain::new();
     let (router, controllers) = server::build(&settings, address, &serving, &auditing)?;
     let bind = SocketAddr::new(flags.bind_address, flags.secure_port);
+    if ip.is_ipv6() && bind.is_ipv4() {
+        tracing::warn!("--bind-address={} does not serve the advertised address {ip}; `::` does", bind.ip());
+    }
     let tls = transport::serving::server(&settings, ip)?;
     let server = Server::bind(bind)
         .await

@@ -94,7 +94,7 @@ pub(crate) struct StoreArgs {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Serving")]
 pub(crate) struct ServingArgs {
-    /// IP address to listen on.
+    /// IP address to listen on. `::` serves both IP families, and `0.0.0.0` only IPv4.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED), value_name = "IP")]
     pub(crate) bind_address: IpAddr,
     /// Port on which the API is served over TLS.

@@ -1,6 +1,6 @@
 //! The serving certificate and the advertise address.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,13 +18,22 @@ pub(crate) fn address(settings: &Settings) -> IpAddr {
     let serving = &settings.serving;
     let bound =
         Some(serving.bind_address).filter(|address| !address.is_unspecified() && !address.is_loopback());
-    serving.advertise_address.or(bound).or_else(routed).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    // The address is the endpoint of the `kubernetes` Service, so it must be of that Service's family.
+    let is_ipv6 =
+        serving.bind_address.is_ipv6() && settings.cluster.service_cluster_ip_range[0].addr().is_ipv6();
+    serving.advertise_address.or(bound).or_else(|| routed(is_ipv6)).unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
-fn routed() -> Option<IpAddr> {
+fn routed(is_ipv6: bool) -> Option<IpAddr> {
+    let (any, outside): (IpAddr, IpAddr) = if is_ipv6 {
+        (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into())
+    } else {
+        (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(10, 255, 255, 255).into())
+    };
+
     // Connecting a UDP socket sends nothing; it only picks a source address.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(10, 255, 255, 255), 1)).ok()?;
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((outside, 1)).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_unspecified())
 }
 
