@@ -1,6 +1,6 @@
 //! `wlctl port-forward`. Each local connection gets a SPDY connection of its own, so that none holds up another.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,10 +13,10 @@ use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use nix::libc::linger;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{Backlog, setsockopt, sockopt};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::containers::{named, pod_of};
 use super::remote::PING_INTERVAL;
@@ -100,7 +100,7 @@ impl PortForwardArgs {
             let before = listeners.len();
             let mut failure = None;
             for candidate in candidates {
-                match TcpListener::bind((candidate, port)).await {
+                match bind(SocketAddr::new(candidate, port), self.address.len() == 1) {
                     Ok(listener) => {
                         port = listener.local_addr()?.port();
                         listeners.push(listener);
@@ -114,6 +114,19 @@ impl PortForwardArgs {
         }
         Ok(listeners)
     }
+}
+
+/// Beside other addresses, `::` serves only IPv6, so that `--address 0.0.0.0,::` binds both as with kubectl.
+fn bind(address: SocketAddr, is_alone: bool) -> std::io::Result<TcpListener> {
+    if address.is_ipv4() || is_alone {
+        return process::listen(address);
+    }
+
+    let socket = TcpSocket::new_v6()?;
+    setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(i32::from(Backlog::MAXCONN).unsigned_abs())
 }
 
 /// Resolves an argument such as `8080:http` to the local port and the pod's. With a Service, the remote port is a Service

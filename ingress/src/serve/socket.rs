@@ -21,7 +21,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Listens on `address`, or on all of both families. Connections inherit the options of [`tune`].
 pub(super) fn listen(address: Option<IpAddr>, port: u16) -> io::Result<TcpListener> {
-    let (socket, address) = match address {
+    let (socket, address) = match address.filter(|address| *address != Ipv6Addr::UNSPECIFIED) {
         Some(address @ IpAddr::V4(_)) => (TcpSocket::new_v4()?, address),
         Some(address @ IpAddr::V6(_)) => (TcpSocket::new_v6()?, address),
         None => match TcpSocket::new_v6() {
