@@ -57,9 +57,10 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
     let mut config = lab.cluster_config();
     // API servers of the first release may still run, and could not read encrypted Secrets.
     config.disable.insert(BuiltIn::SecretsEncryption);
+    let secondary_address = lab.addresses(machine).take(config.service_ranges.len()).nth(1);
     let host = Host {
         machine: machine.clone(),
-        secondary_address: None,
+        secondary_address,
         supervisor: Supervisor::Lab,
         binaries: lab.binaries.clone(),
         wladm: std::env::current_exe()?,

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 use std::fs;
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
@@ -10,6 +11,7 @@ use deploy::machine::Machine;
 use deploy::node::runtime::cni;
 use nix::sys::stat::{Mode, SFlag, mknod};
 
+use super::family::{Family, IpFamilies};
 use super::state::Lab;
 
 /// Where systemd-resolved keeps the real resolvers, behind the local one.
@@ -19,7 +21,9 @@ const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 pub(crate) fn write(etc: &Path, lab: &Lab, machine: &Machine) -> Result<()> {
     let mut hosts = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n".to_owned();
     for one in &lab.machines {
-        writeln!(hosts, "{} {}", one.address, one.name)?;
+        for address in lab.addresses(one) {
+            writeln!(hosts, "{address} {}", one.name)?;
+        }
     }
     write_public(&etc.join("hosts"), &hosts)?;
     write_public(&etc.join("hostname"), format!("{}\n", machine.name))?;
@@ -49,28 +53,33 @@ fn hide_entries(lower: &Path, upper: &Path) -> Result<()> {
 }
 
 pub(crate) fn write_resolvers(etc: &Path, lab: &Lab) -> Result<()> {
-    write_public(&etc.join("resolv.conf"), resolvers(lab.isolated)).map(drop)
+    write_public(&etc.join("resolv.conf"), resolvers(lab)).map(drop)
 }
 
-/// This machine's resolvers as far as a node can reach them: not those on loopback.
-pub(crate) fn resolvers(isolated: bool) -> String {
-    if isolated {
+/// This machine's resolvers as far as a node can reach them: not those on loopback, nor those of an IP family that it
+/// lacks.
+pub(crate) fn resolvers(lab: &Lab) -> String {
+    if lab.isolated {
         return "# This lab is isolated, and has no resolvers.\n".to_owned();
     }
     let own = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let text = match reachable(&own) {
+    let text = match reachable(&own, lab.ip_families) {
         text if text.contains("nameserver") => text,
-        _ => reachable(&fs::read_to_string(BEHIND_RESOLVED).unwrap_or_default()),
+        _ => reachable(&fs::read_to_string(BEHIND_RESOLVED).unwrap_or_default(), lab.ip_families),
     };
     if text.is_empty() { "# This machine has no resolvers that a node can reach.\n".to_owned() } else { text }
 }
 
-fn reachable(configuration: &str) -> String {
-    let is_local = |line: &str| {
-        let address = line.strip_prefix("nameserver").map(str::trim);
-        address.is_some_and(|address| address.starts_with("127.") || address == "::1")
+fn reachable(configuration: &str, families: IpFamilies) -> String {
+    let is_unreachable = |line: &str| {
+        let address = line.strip_prefix("nameserver").and_then(|rest| rest.split_whitespace().next());
+        let address = address.and_then(|address| address.parse::<IpAddr>().ok());
+        address.is_some_and(|address| address.is_loopback() || !families.has(Family::of(address)))
     };
-    configuration.lines().filter(|line| !is_local(line)).fold(String::new(), |text, line| text + line + "\n")
+    configuration
+        .lines()
+        .filter(|line| !is_unreachable(line))
+        .fold(String::new(), |text, line| text + line + "\n")
 }
 
 #[cfg(test)]
@@ -78,8 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_no_resolver_on_loopback() {
-        let text = "search example.org\nnameserver 127.0.0.53\nnameserver 192.0.2.1\n";
-        assert_eq!(reachable(text), "search example.org\nnameserver 192.0.2.1\n");
+    fn nodes_get_no_resolver_on_loopback_or_of_another_family() {
+        let text =
+            "search example.org\nnameserver 127.0.0.53\nnameserver 192.0.2.1\nnameserver 2001:db8::1\n";
+        assert_eq!(reachable(text, IpFamilies::Ipv4), "search example.org\nnameserver 192.0.2.1\n");
+        assert_eq!(reachable(text, IpFamilies::Ipv6), "search example.org\nnameserver 2001:db8::1\n");
     }
 }

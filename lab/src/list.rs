@@ -18,8 +18,9 @@ pub(crate) fn run(state_directory: &Path) -> Result<()> {
         }
     }
     let width = rows.iter().map(|row| row[0].len()).max().unwrap_or_default();
+    let subnet_width = rows.iter().map(|row| row[3].len()).fold(16, usize::max);
     for [name, state, nodes, subnet, registry, ports] in rows {
-        println!("{name:width$}  {state:7}  {nodes:5}  {subnet:16}  {registry:15}  {ports}");
+        println!("{name:width$}  {state:7}  {nodes:5}  {subnet:subnet_width$}  {registry:15}  {ports}");
     }
     Ok(())
 }
@@ -35,7 +36,7 @@ fn row(lab: &Lab) -> [String; 6] {
         lab.name.clone(),
         if running == 0 { "stopped" } else { "running" }.to_owned(),
         format!("{running}/{}", lab.machines.len()),
-        lab.subnet.to_string(),
+        comma_separated(lab.ip_families.all().map(|family| family.subnet(lab.subnet))),
         lab.registry.map_or_else(|| "-".to_owned(), |address| format!("localhost:{}", address.port())),
         if ports.is_empty() { "-".to_owned() } else { ports },
     ]

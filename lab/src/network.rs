@@ -1,7 +1,7 @@
 //! The lab's network on this machine: a bridge, a veth pair for each node, and NAT to the outside.
 
 use std::fs;
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 use deploy::command::{run, run_line};
@@ -9,41 +9,35 @@ use deploy::machine::Machine;
 use deploy::network::routes;
 use ipnet::IpNet;
 
+use super::family::Family;
 use super::state::Lab;
-use super::subnet::host;
-use super::{firewall, pod_routes};
+use super::subnet::{host, to_ipv4, to_ipv6};
+use super::{firewall, forwarding, pod_routes};
 
-const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 /// The interface group of the bridges of peered labs. No lab's rules need to change when another comes or goes.
 const PEERED: u32 = 0x776c;
-
-/// Whether this machine forwards packets between its interfaces.
-pub(crate) fn forwards() -> bool {
-    fs::read_to_string(FORWARDING).is_ok_and(|text| text.trim() == "1")
-}
 
 /// Creates or repairs the bridge and its nftables rules.
 pub(crate) fn create(lab: &Lab) -> Result<()> {
     let bridge = lab.bridge();
     if !exists(&bridge) {
-        run_line(&format!("ip link add {bridge} type bridge"))
+        // A bridge without an address of its own borrows a port's, and changes it when that node stops.
+        let [a, b, c, _] = lab.subnet.network().octets();
+        run_line(&format!("ip link add {bridge} address 02:77:{a:02x}:{b:02x}:{c:02x}:01 type bridge"))
             .context("this kernel has no bridges (module bridge)")?;
     }
     for subnet in lab.subnets() {
-        run_line(&format!("ip address replace {}/{} dev {bridge}", host(subnet, 1), subnet.prefix_len()))?;
+        add_addresses(lab, &bridge, host(subnet, 1))?;
     }
     run_line(&format!("ip link set {bridge} up"))?;
-    if !lab.isolated {
-        fs::write(FORWARDING, "1").context("cannot turn IP forwarding on")?;
+
+    for family in lab.ip_families.all() {
+        run("nft", &[rules(lab, family)])?;
     }
-    run("nft", &[rules(lab)])?;
     if lab.peered {
         run_line(&format!("ip link set {bridge} group {PEERED}"))?;
     }
-    if lab.worker_subnet.is_some() || lab.peered {
-        fs::write(format!("/proc/sys/net/ipv4/conf/{bridge}/forwarding"), "1")
-            .context("cannot route the lab's subnets")?;
-    }
+    forwarding::enable(lab)?;
     if lab.autoscaling.is_some() {
         pod_routes::attach(lab)?;
     }
@@ -53,8 +47,10 @@ pub(crate) fn create(lab: &Lab) -> Result<()> {
 
 /// Removes what [`create`] made.
 pub(crate) fn remove(lab: &Lab) -> Result<()> {
-    let table = table(lab);
-    run("nft", &[format!("add table {table}; delete table {table}")])?;
+    for family in lab.ip_families.all() {
+        let table = table(lab, family);
+        run("nft", &[format!("add table {table}; delete table {table}")])?;
+    }
     firewall::close(lab)?;
     if lab.autoscaling.is_some() {
         pod_routes::detach(lab)?;
@@ -62,40 +58,63 @@ pub(crate) fn remove(lab: &Lab) -> Result<()> {
     if exists(&lab.bridge()) {
         run_line(&format!("ip link delete {}", lab.bridge()))?;
     }
-    // Any other bridge may rely on forwarding by now: another lab's, a container engine's, a hypervisor's.
-    let mut interfaces = fs::read_dir("/sys/class/net")?.flatten();
-    let is_needed = interfaces.any(|one| one.path().join("bridge").exists());
-    if !lab.isolated && !lab.forwarded_before && !is_needed {
-        fs::write(FORWARDING, "0")?;
+    forwarding::restore(lab)
+}
+
+/// Gives an interface the counterpart of `address` in each of the lab's families.
+fn add_addresses(lab: &Lab, interface: &str, address: Ipv4Addr) -> Result<()> {
+    if lab.ip_families.has(Family::V4) {
+        run_line(&format!("ip address replace {address}/24 dev {interface}"))?;
+    }
+
+    if lab.ip_families.has(Family::V6) {
+        // Duplicate address detection would delay every boot, and no node may become this machine's router.
+        for name in ["accept_dad", "accept_ra", "disable_ipv6"] {
+            let path = format!("/proc/sys/net/ipv6/conf/{interface}/{name}");
+            fs::write(&path, "0").with_context(|| format!("cannot write {path}"))?;
+        }
+        run_line(&format!("ip address replace {}/64 dev {interface} nodad", to_ipv6(address)))?;
     }
     Ok(())
 }
 
-fn table(lab: &Lab) -> String {
-    format!("ip windlass-{}", lab.name)
+fn nft_family(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "ip",
+        Family::V6 => "ip6",
+    }
 }
 
-/// The lab's nftables table: masquerade to the outside or, in an isolated lab, reject at once.
-fn rules(lab: &Lab) -> String {
-    let (table, bridge, subnets) = (table(lab), lab.bridge(), deploy::text::comma_separated(lab.subnets()));
+fn table(lab: &Lab, family: Family) -> String {
+    format!("{} windlass-{}", nft_family(family), lab.name)
+}
+
+/// The lab's nftables table for one family: masquerade to the outside or, in an isolated lab, reject at once.
+fn rules(lab: &Lab, family: Family) -> String {
+    let table = table(lab, family);
+    let bridge = lab.bridge();
+    let ip = nft_family(family);
+
     let chain = if lab.isolated {
         let nor_peered = if lab.peered { format!("oifgroup != {PEERED}") } else { String::new() };
+        let error = if family == Family::V4 { "icmp net-unreachable" } else { "icmpv6 no-route" };
         format!(
             "chain forward {{ type filter hook forward priority filter; \
-             iifname \"{bridge}\" oifname != \"{bridge}\" {nor_peered} reject with icmp net-unreachable; }}"
+             iifname \"{bridge}\" oifname != \"{bridge}\" {nor_peered} reject with {error}; }}"
         )
     } else {
+        let subnets = deploy::text::comma_separated(lab.subnets().map(|subnet| family.subnet(subnet)));
         format!(
             "chain postrouting {{ type nat hook postrouting priority srcnat; \
-             ip saddr {{ {subnets} }} oifname != \"{bridge}\" masquerade; }}"
+             {ip} saddr {{ {subnets} }} oifname != \"{bridge}\" masquerade; }}"
         )
     };
     // Linux accepts packets for the bridge's address on any interface, and the registry has no passwords.
     let input = lab.registry.map_or_else(String::new, |registry| {
         format!(
             "chain input {{ type filter hook input priority filter; \
-             ip daddr {} tcp dport {} iifname != {{ \"lo\", \"{bridge}\" }} drop; }};",
-            lab.gateway(),
+             {ip} daddr {} tcp dport {} iifname != {{ \"lo\", \"{bridge}\" }} drop; }};",
+            family.address(host(lab.subnet, 1)),
             registry.port()
         )
     });
@@ -104,10 +123,9 @@ fn rules(lab: &Lab) -> String {
 
 /// The name of the outer end of a node's veth pair: at most 15 characters, unique on this machine.
 fn veth_name(machine: &Machine) -> String {
-    match machine.address {
-        IpAddr::V4(address) => format!("wl{:08x}", address.to_bits()),
-        IpAddr::V6(address) => format!("wl{:013x}", address.to_bits() & ((1 << 52) - 1)),
-    }
+    // A lab with IPv6 alone does not occupy the IPv4 subnet, which another lab may then have.
+    let prefix = if machine.address.is_ipv4() { "wl" } else { "wl6" };
+    format!("{prefix}{:08x}", to_ipv4(machine.address).to_bits())
 }
 
 /// Connects a new network namespace, given as a path, to the bridge; its end is `eth0`.
@@ -124,15 +142,20 @@ pub(crate) fn connect(lab: &Lab, machine: &Machine, namespace: &str) -> Result<(
 /// Configures the node's end. Called inside its network namespace.
 pub(crate) fn configure(lab: &Lab, machine: &Machine) -> Result<()> {
     run_line("ip link set lo up")?;
-    run_line(&format!("ip address add {}/{} dev eth0", machine.address, lab.subnet.prefix_len()))?;
+    add_addresses(lab, "eth0", to_ipv4(machine.address))?;
     run_line("ip link set eth0 up")?;
+
     let subnet = lab.worker_subnet.filter(|_| !machine.control_plane).map_or(lab.subnet, |workers| workers.0);
-    run_line(&format!("ip route add default via {}", host(subnet, 1)))?;
-    // Both subnets share the bridge, but their nodes must not learn that.
+    for family in lab.ip_families.all() {
+        run_line(&format!("ip route add default via {}", family.address(host(subnet, 1))))?;
+        fs::write(forwarding::sysctl(family), "1").context("cannot turn IP forwarding on in the node")?;
+    }
+
+    // Both subnets share the bridge, but their nodes must not learn that. In IPv6, forwarding sees to it.
     for interface in ["all", "eth0"] {
         fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/accept_redirects"), "0")?;
     }
-    fs::write(FORWARDING, "1").context("cannot turn IP forwarding on in the node")
+    Ok(())
 }
 
 /// Sets the node's veth up or down.

@@ -1,6 +1,5 @@
 //! The workers that the node autoscaler has added to a lab. Only the lab's provider writes their file.
 
-use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -10,6 +9,7 @@ use deploy::machine::Machine;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use super::family::Family;
 use super::subnet::host;
 
 /// The group's name, with which those of its machines begin.
@@ -64,11 +64,11 @@ impl NodeGroup {
     }
 
     /// Plans another machine.
-    pub(crate) fn add(&mut self, subnet: Ipv4Net) -> Result<()> {
+    pub(crate) fn add(&mut self, subnet: Ipv4Net, family: Family) -> Result<()> {
         let mut numbers = (0..MAX_MACHINES).map(|step| (self.last + step) % MAX_MACHINES + 1);
         let free = numbers.find(|number| self.stage(&format!("{NAME}{number}")).is_none());
         self.last = free.context("the lab has no address for another node")?;
-        let address = IpAddr::V4(host(subnet, FIRST_ADDRESS + self.last - 1));
+        let address = family.address(host(subnet, FIRST_ADDRESS + self.last - 1));
         let machine = Machine { name: format!("{NAME}{}", self.last), address, control_plane: false };
         self.members.push(Member { machine, stage: Stage::Creating });
         Ok(())
@@ -92,9 +92,9 @@ mod tests {
     #[test]
     fn names_wrap_around_and_addresses_stay_below_the_load_balancers() {
         let (mut group, subnet) = (NodeGroup::default(), "10.9.8.0/24".parse().unwrap());
-        group.add(subnet).unwrap();
+        group.add(subnet, Family::V4).unwrap();
         group.members.clear();
-        (0..MAX_MACHINES).for_each(|_| group.add(subnet).unwrap());
+        (0..MAX_MACHINES).for_each(|_| group.add(subnet, Family::V4).unwrap());
         let shown = |index: usize| {
             format!("{} {}", group.members[index].machine.name, group.members[index].machine.address)
         };
@@ -102,6 +102,6 @@ mod tests {
             [shown(0), shown(77), shown(78)],
             ["auto2 10.9.8.122", "auto79 10.9.8.199", "auto1 10.9.8.121"]
         );
-        assert!(group.add(subnet).is_err());
+        assert!(group.add(subnet, Family::V4).is_err());
     }
 }

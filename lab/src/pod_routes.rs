@@ -1,38 +1,46 @@
 //! This machine as the router of the lab's network: it passes on pod traffic that a node sends to its gateway. The
 //! routes are in a table that only packets from the lab's bridge use, since labs may have the same pod ranges.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result};
 use cloud::routes::Route;
 use deploy::command::run_line;
 use serde_json::Value;
 
+use crate::family::Family;
 use crate::state::Lab;
+use crate::subnet::host;
 
 fn table(lab: &Lab) -> u32 {
-    lab.gateway().to_bits()
+    host(lab.subnet, 1).to_bits()
 }
 
-fn rule(lab: &Lab) -> String {
-    format!("iif {} lookup {}", lab.bridge(), table(lab))
+/// Runs `ip rule VERB` for the rule that sends the bridge's packets to the table.
+fn rule(lab: &Lab, family: Family, verb: &str) -> Result<String> {
+    run_line(&format!("ip {} rule {verb} iif {} lookup {}", family.ip_option(), lab.bridge(), table(lab)))
 }
 
-fn has_rule(lab: &Lab) -> Result<bool> {
-    Ok(!run_line(&format!("ip rule list {}", rule(lab)))?.trim().is_empty())
+fn has_rule(lab: &Lab, family: Family) -> Result<bool> {
+    Ok(!rule(lab, family, "list")?.trim().is_empty())
 }
 
 /// Makes the bridge's packets use the table.
 pub(crate) fn attach(lab: &Lab) -> Result<()> {
-    if !has_rule(lab)? {
-        run_line(&format!("ip rule add {}", rule(lab)))?;
+    for family in lab.ip_families.all() {
+        if !has_rule(lab, family)? {
+            rule(lab, family, "add")?;
+        }
     }
-    std::fs::write(format!("/proc/sys/net/ipv4/conf/{}/forwarding", lab.bridge()), "1")
-        .context("cannot route the lab's pod traffic")
+    Ok(())
 }
 
-/// Removes the rule of [`attach`]. The routes are deleted with the bridge.
+/// Removes the rules of [`attach`]. The routes are deleted with the bridge.
 pub(crate) fn detach(lab: &Lab) -> Result<()> {
-    if has_rule(lab)? {
-        run_line(&format!("ip rule delete {}", rule(lab)))?;
+    for family in lab.ip_families.all() {
+        if has_rule(lab, family)? {
+            rule(lab, family, "delete")?;
+        }
     }
     Ok(())
 }
@@ -40,10 +48,11 @@ pub(crate) fn detach(lab: &Lab) -> Result<()> {
 pub(crate) fn list(lab: &Lab) -> Result<Vec<Route>> {
     // Asking for a table without routes is an error.
     let all: Vec<Value> =
-        serde_json::from_str(&run_line(&format!("ip -json -4 route show table all dev {}", lab.bridge()))?)?;
+        serde_json::from_str(&run_line(&format!("ip -json route show table all dev {}", lab.bridge()))?)?;
     let table = table(lab).to_string();
     let read = |route: &Value| {
-        let machine = lab.machines.iter().find(|one| route["gateway"] == one.address.to_string());
+        let is_gateway = |address: IpAddr| route["gateway"] == address.to_string();
+        let machine = lab.machines.iter().find(|one| lab.addresses(one).any(is_gateway));
         let node_name = machine.map(|one| one.name.clone()).unwrap_or_default();
         Some(Route { node_name, destination: route["dst"].as_str()?.parse().ok()? })
     };
@@ -51,10 +60,15 @@ pub(crate) fn list(lab: &Lab) -> Result<Vec<Route>> {
 }
 
 pub(crate) fn create(lab: &Lab, route: &Route) -> Result<()> {
-    let (address, bridge) = (lab.machine(&route.node_name)?.address, lab.bridge());
+    let Route { node_name, destination } = route;
+    let address = lab
+        .addresses(lab.machine(node_name)?)
+        .find(|address| address.is_ipv4() == destination.addr().is_ipv4())
+        .with_context(|| format!("{node_name} has no address in the family of {destination}"))?;
+
     run_line(&format!(
-        "ip route replace {} via {address} dev {bridge} table {}",
-        route.destination,
+        "ip route replace {destination} via {address} dev {} table {}",
+        lab.bridge(),
         table(lab)
     ))
     .map(drop)

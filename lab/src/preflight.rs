@@ -10,6 +10,8 @@ use deploy::config::Component;
 use deploy::node::preflight::has_overlay;
 use deploy::node::release;
 
+use super::family::Family;
+use super::forwarding;
 use super::mounts::PRIVATE_DIRECTORIES;
 use super::registry;
 use super::state::Lab;
@@ -53,6 +55,10 @@ pub(crate) fn check(lab: &Lab) -> Result<()> {
             );
         }
     }
+    ensure!(
+        !lab.ip_families.has(Family::V6) || Path::new(forwarding::sysctl(Family::V6)).exists(),
+        "this kernel has no IPv6, which the lab's --ip-family needs"
+    );
     check_ports(lab)?;
     check_volumes(lab)?;
     ensure!(has_overlay(), "this kernel has no overlay file system, which containers and nodes are made of");

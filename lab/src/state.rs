@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,15 +11,16 @@ use deploy::files;
 use deploy::format::Format;
 use deploy::machine::{API_PORT, Machine};
 use deploy::node::Binaries;
-use deploy::text::Text;
+use deploy::text::{Text, comma_separated};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::autoscaling::Autoscaling;
+use super::family::IpFamilies;
 use super::node_group::{NodeGroup, Stage};
 use super::port::{Port, Protocol};
-use super::subnet::host;
+use super::subnet::{host, to_ipv4};
 use super::volume::Volume;
 use super::{sudo, suggest};
 
@@ -32,20 +33,24 @@ pub(crate) const GRACE_FLAG: &str = "node-monitor-grace-period";
 const FIRST_CONTROL_PLANE: u8 = 11;
 const FIRST_WORKER: u8 = 21;
 const PROVIDER_PORT: u16 = 8086;
-const LOAD_BALANCER_RANGE: (u8, u8) = (200, 250);
+const LOAD_BALANCER_RANGE: [u8; 2] = [200, 250];
 /// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
-/// and each node's host state. Version 3 added `autoscaling`, version 4 `ports`, `volumes` and `registry`, and version 5
-/// UDP ports. A lab is written in the oldest version that holds its settings, so that an earlier release can take it back.
-const FORMAT: Format = Format { name: "lab state", version: 5 };
+/// and each node's host state. Version 3 added `autoscaling`, version 4 `ports`, `volumes` and `registry`, version 5
+/// UDP ports, and version 6 IPv6. A lab is written in the oldest version that holds its settings, so that an earlier
+/// release can take it back.
+const FORMAT: Format = Format { name: "lab state", version: 6 };
 
 /// The state of a lab, in `lab.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Lab {
     /// Distinguishes the labs on one machine.
     pub name: String,
-    /// Addresses of the machines; this machine has the first.
+    /// Addresses of the machines; this machine has the first. IPv6 addresses are derived from these.
     #[serde(with = "deploy::text")]
     pub subnet: Ipv4Net,
+    /// The families in which the machines have addresses. `machines` has those of the primary one.
+    #[serde(default, skip_serializing_if = "IpFamilies::is_default")]
+    pub ip_families: IpFamilies,
     /// The cluster-wide settings.
     pub cluster: Cluster,
     /// All nodes. The file lacks those of `group`.
@@ -65,8 +70,11 @@ pub(crate) struct Lab {
     /// Other kubeconfigs that `lab down` removes the context from.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub earlier_kubeconfigs: BTreeSet<PathBuf>,
-    /// Whether IP forwarding was on before the lab was created.
+    /// Whether IPv4 forwarding was on before the lab was created.
     pub forwarded_before: bool,
+    /// Whether IPv6 forwarding was on before a lab with IPv6 was created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forwarded_ipv6_before: bool,
     /// How the machines become nodes.
     #[serde(default)]
     pub setup: Setup,
@@ -112,7 +120,7 @@ pub(crate) struct Cluster {
     /// The Service CIDR.
     #[serde(with = "deploy::text")]
     pub service_range: IpNet,
-    /// Addresses for services of type LoadBalancer, as `first-last`.
+    /// Addresses for services of type LoadBalancer, as `first-last` for each IP family.
     pub load_balancer_range: String,
     /// The controller manager's `--node-monitor-grace-period`, in seconds.
     pub node_grace_seconds: u32,
@@ -135,6 +143,7 @@ pub(crate) enum Setup {
 #[derive(Clone, Debug)]
 pub(crate) struct LabOptions {
     pub subnet: Ipv4Net,
+    pub ip_families: IpFamilies,
     pub control_planes: u8,
     pub workers: u8,
     pub binaries: Binaries,
@@ -159,12 +168,13 @@ impl Lab {
         let worker_subnet = options.worker_subnet.map(|workers| workers.trunc());
         let is_apart = |workers: Ipv4Net| workers.prefix_len() == 24 && workers != subnet;
         ensure!(worker_subnet.is_none_or(is_apart), "--worker-subnet must be another /24 than --subnet");
+        let primary = options.ip_families.primary();
         let machine = |role: &str, first: u8, control_plane: bool| {
             let role = role.to_owned();
             let subnet = worker_subnet.filter(|_| !control_plane).unwrap_or(subnet);
             move |n: u8| Machine {
                 name: format!("{role}{}", n + 1),
-                address: IpAddr::V4(host(subnet, first + n)),
+                address: primary.address(host(subnet, first + n)),
                 control_plane,
             }
         };
@@ -173,22 +183,23 @@ impl Lab {
         let workers = (0..options.workers).map(machine("worker", FIRST_WORKER, false));
         let machines = members.iter().cloned().chain(workers).collect();
         let config = options.config.clone().unwrap_or_default();
+        let load_balancer_ranges = options.ip_families.all().map(|family| {
+            let [first, last] = LOAD_BALANCER_RANGE.map(|number| family.address(host(subnet, number)));
+            format!("{first}-{last}")
+        });
         let cluster = Cluster {
             name: format!("windlass-{name}"),
-            endpoint: SocketAddr::new(host(subnet, 1).into(), API_PORT),
+            endpoint: SocketAddr::new(primary.address(host(subnet, 1)), API_PORT),
             members,
             pod_range: config.pod_ranges[0].0,
             service_range: config.service_ranges[0].0,
-            load_balancer_range: format!(
-                "{}-{}",
-                host(subnet, LOAD_BALANCER_RANGE.0),
-                host(subnet, LOAD_BALANCER_RANGE.1)
-            ),
+            load_balancer_range: comma_separated(load_balancer_ranges),
             node_grace_seconds: options.node_grace_seconds,
         };
         Ok(Self {
             name: name.to_owned(),
             subnet,
+            ip_families: options.ip_families,
             cluster,
             machines,
             binaries: options.binaries,
@@ -198,6 +209,7 @@ impl Lab {
             kubeconfig: None,
             earlier_kubeconfigs: BTreeSet::new(),
             forwarded_before: false,
+            forwarded_ipv6_before: false,
             setup: options.setup,
             worker_subnet: worker_subnet.map(Text),
             config: options.config,
@@ -253,6 +265,7 @@ impl Lab {
     /// Writes `lab.json` atomically.
     pub(crate) fn save(&self) -> Result<()> {
         let version = match self.autoscaling {
+            _ if !self.ip_families.is_default() => 6,
             _ if self.ports.iter().any(|port| port.protocol == Protocol::Udp) => 5,
             _ if self.published().next().is_some() || !self.volumes.is_empty() => 4,
             Some(_) => 3,
@@ -293,6 +306,7 @@ impl Lab {
             taint_control_planes: true,
             ..Config::default()
         });
+        self.ip_families.set_default_ranges(&mut config);
         config.name.clone_from(&cluster.name);
         config.extra_sans.push(cluster.endpoint.ip().to_string());
         if config.cloud_provider.is_none() && config.node_load_balancer.is_none() {
@@ -313,10 +327,11 @@ impl Lab {
     pub(crate) fn trust_registry(&self, config: &mut Config) {
         let Some(address) = self.registry else { return };
         let port = address.port();
-        let mirrors = vec![format!("http://{}:{port}", self.gateway())];
+        let on_gateway = SocketAddr::new(self.gateway(), port);
+        let mirrors = vec![format!("http://{on_gateway}")];
         let registry = Registry { mirrors, plain_http: true, ..Registry::default() };
-        for host in ["localhost", "127.0.0.1", &self.gateway().to_string()] {
-            config.registries.insert(format!("{host}:{port}"), registry.clone());
+        for host in [format!("localhost:{port}"), format!("127.0.0.1:{port}"), on_gateway.to_string()] {
+            config.registries.insert(host, registry.clone());
         }
     }
 
@@ -363,14 +378,19 @@ impl Lab {
         self.machine_directory(name).join("root")
     }
 
-    /// This machine's address in the lab.
-    pub(crate) fn gateway(&self) -> Ipv4Addr {
-        host(self.subnet, 1)
+    /// This machine's primary address in the lab.
+    pub(crate) fn gateway(&self) -> IpAddr {
+        self.ip_families.primary().address(host(self.subnet, 1))
+    }
+
+    /// A machine's addresses, the primary one first.
+    pub(crate) fn addresses(&self, machine: &Machine) -> impl Iterator<Item = IpAddr> {
+        self.ip_families.all().map(|family| family.address(to_ipv4(machine.address)))
     }
 
     /// Where the lab's cloud provider listens.
     pub(crate) fn provider_address(&self) -> SocketAddr {
-        SocketAddr::new(self.gateway().into(), PROVIDER_PORT)
+        SocketAddr::new(self.gateway(), PROVIDER_PORT)
     }
 
     /// The name of the lab's bridge, within the kernel's limit of 15 characters.
@@ -404,9 +424,14 @@ mod tests {
     use super::*;
 
     fn plan(control_planes: u8, workers: u8) -> Result<Lab> {
+        plan_in(IpFamilies::Ipv4, control_planes, workers)
+    }
+
+    fn plan_in(ip_families: IpFamilies, control_planes: u8, workers: u8) -> Result<Lab> {
         let binaries = Binaries { directory: "/bin".into(), store: "etcd".into() };
         let options = LabOptions {
             subnet: "10.9.8.0/24".parse()?,
+            ip_families,
             control_planes,
             workers,
             binaries,
@@ -427,12 +452,13 @@ mod tests {
     }
 
     #[test]
-    fn state_of_versions_4_and_5_is_saved_as_it_was_read() {
+    fn state_of_versions_4_to_6_is_saved_as_it_was_read() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("lab.json");
         for stored in [
             include_str!("../../wladm/testdata/lab-v4.json"),
             include_str!("../../wladm/testdata/lab-v5.json"),
+            include_str!("../../wladm/testdata/lab-v6.json"),
         ] {
             fs::write(&path, stored).unwrap();
             Lab::open(directory.path()).unwrap().save().unwrap();
@@ -462,7 +488,7 @@ mod tests {
         assert_eq!(expected, serde_json::from_slice::<serde_json::Value>(&fs::read(&path).unwrap()).unwrap());
 
         for (text, why) in
-            [(r#"{"version": 6, "hosts": []}"#, "lab state version 6 is newer"), ("{", "is damaged")]
+            [(r#"{"version": 7, "hosts": []}"#, "lab state version 7 is newer"), ("{", "is damaged")]
         {
             fs::write(&path, text).unwrap();
             let error = Lab::open(directory.path()).unwrap_err().to_string();
@@ -476,7 +502,7 @@ mod tests {
         let mut lab = Lab { directory: directory.path().to_owned(), ..plan(1, 1).unwrap() };
         lab.autoscaling = Some(Autoscaling { max_workers: 3, scale_down_seconds: 1 });
         lab.save().unwrap();
-        lab.group.add(lab.subnet).unwrap();
+        lab.group.add(lab.subnet, lab.ip_families.primary()).unwrap();
         lab.group.save(&lab.directory).unwrap();
         Lab::open(&lab.directory).unwrap().save().unwrap();
         let opened = Lab::open(&lab.directory).unwrap();
@@ -491,6 +517,27 @@ mod tests {
         let balanced = "10.9.8.200".parse::<IpAddr>().unwrap();
         assert!(large.machines.iter().all(|machine| machine.address < balanced));
         assert_eq!(small.cluster.endpoint.to_string(), "10.9.8.1:6443");
+    }
+
+    #[test]
+    fn addresses_and_ranges_follow_the_order_of_the_families() {
+        for (families, worker, pods, load_balancers) in [
+            (IpFamilies::Ipv4, "10.9.8.21", "10.244.0.0/16", "10.9.8.200-10.9.8.250"),
+            (IpFamilies::Ipv6, "fd77:10:9:8::21", "fd00:10:244::/56", "fd77:10:9:8::200-fd77:10:9:8::250"),
+            (
+                IpFamilies::DualIpv6,
+                "fd77:10:9:8::21,10.9.8.21",
+                "fd00:10:244::/56,10.244.0.0/16",
+                "fd77:10:9:8::200-fd77:10:9:8::250,10.9.8.200-10.9.8.250",
+            ),
+        ] {
+            let lab = plan_in(families, 1, 1).unwrap();
+            let config = lab.cluster_config();
+
+            assert_eq!(comma_separated(lab.addresses(&lab.machines[1])), worker);
+            assert_eq!(comma_separated(config.pod_ranges.iter().map(|range| range.0)), pods);
+            assert_eq!(config.load_balancer_range.as_deref(), Some(load_balancers));
+        }
     }
 
     #[test]

@@ -7,14 +7,16 @@ use anyhow::Result;
 use deploy::command::{is_in_path, run, run_line};
 use deploy::network::firewall::drops_by_default;
 
+use crate::family::Family;
 use crate::state::Lab;
 
 /// Adds the lab's ACCEPT rules if they are needed and missing.
 pub(super) fn open(lab: &Lab) -> Result<()> {
-    if !is_in_path("iptables") {
-        return Ok(());
-    }
-    let present = filter_rules()?;
+    binaries(lab).try_for_each(|binary| open_with(binary, lab))
+}
+
+fn open_with(binary: &str, lab: &Lab) -> Result<()> {
+    let present = filter_rules(binary)?;
     let bridge = lab.bridge();
     let mut wanted = vec![("FORWARD", format!("-i {bridge}")), ("FORWARD", format!("-o {bridge}"))];
     let provider = lab.autoscaling.map(|_| lab.provider_address());
@@ -29,7 +31,7 @@ pub(super) fn open(lab: &Lab) -> Result<()> {
             lab_rules(&present, lab).iter().any(|rule| rule.starts_with(&format!("-A {chain} {matches} ")));
         if !exists && drops_by_default(&present, chain) {
             run_line(&format!(
-                "iptables -w -I {chain} {matches} -m comment --comment {} -j ACCEPT",
+                "{binary} -w -I {chain} {matches} -m comment --comment {} -j ACCEPT",
                 comment(lab)
             ))?;
         }
@@ -39,21 +41,31 @@ pub(super) fn open(lab: &Lab) -> Result<()> {
 
 /// Removes the lab's ACCEPT rules.
 pub(super) fn close(lab: &Lab) -> Result<()> {
-    if !is_in_path("iptables") {
-        return Ok(());
-    }
-    for rule in lab_rules(&filter_rules()?, lab) {
+    binaries(lab).try_for_each(|binary| close_with(binary, lab))
+}
+
+fn close_with(binary: &str, lab: &Lab) -> Result<()> {
+    for rule in lab_rules(&filter_rules(binary)?, lab) {
         let words: Vec<_> = ["-w", "-D"]
             .into_iter()
             .chain(rule.split(' ').skip(1).map(|word| word.trim_matches('"')))
             .collect();
-        run("iptables", &words)?;
+        run(binary, &words)?;
     }
     Ok(())
 }
 
-fn filter_rules() -> Result<String> {
-    Ok(run_line("iptables -w -S FORWARD")? + &run_line("iptables -w -S INPUT")?)
+/// The installed binaries for the lab's IP families.
+fn binaries(lab: &Lab) -> impl Iterator<Item = &'static str> {
+    let binary = |family| match family {
+        Family::V4 => "iptables",
+        Family::V6 => "ip6tables",
+    };
+    lab.ip_families.all().map(binary).filter(|binary| is_in_path(binary))
+}
+
+fn filter_rules(binary: &str) -> Result<String> {
+    Ok(run(binary, &["-w", "-S", "FORWARD"])? + &run(binary, &["-w", "-S", "INPUT"])?)
 }
 
 fn comment(lab: &Lab) -> String {

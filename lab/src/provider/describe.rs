@@ -44,11 +44,12 @@ pub(super) fn lookup(lab: &Lab, node_name: &str, id: &str) -> Result<Lookup> {
         (Err(_), _) if id.is_empty() && !is_added(name) => Ok(Lookup::Foreign),
         (Err(_), _) => Ok(Lookup::Gone),
         (Ok(machine), _) => {
-            let addresses = [("InternalIP", machine.address.to_string()), ("Hostname", name.to_owned())];
+            let addresses = lab.addresses(machine).map(|address| ("InternalIP", address.to_string()));
             Ok(Lookup::Found(Instance {
                 addresses: addresses
+                    .chain([("Hostname", name.to_owned())])
                     .map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address })
-                    .into(),
+                    .collect(),
                 is_shut_down: machine::init_of(lab, name).is_none(),
                 ..model(lab, name)
             }))

@@ -95,8 +95,8 @@ impl NodeGroups for LabProvider {
         let changed = self.0.change(|lab, machines| {
             let max = group(lab).max;
             ensure!(machines.target_size() + count <= max, "--max-workers allows {max} added workers");
-            (0..count)
-                .try_for_each(|_| machines.add(lab.worker_subnet.map_or(lab.subnet, |workers| workers.0)))
+            let subnet = lab.worker_subnet.map_or(lab.subnet, |workers| workers.0);
+            (0..count).try_for_each(|_| machines.add(subnet, lab.ip_families.primary()))
         });
         changed.map_err(failed)
     }

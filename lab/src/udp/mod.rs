@@ -137,7 +137,11 @@ async fn connect(backend: SocketAddr) -> io::Result<UdpSocket> {
             setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?;
             socket
         }
-        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+        SocketAddr::V6(_) => {
+            let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?;
+            setsockopt(&socket, sockopt::Ipv6RecvErr, &true)?;
+            socket
+        }
     };
     socket.connect(backend).await?;
     Ok(socket)

@@ -1,6 +1,7 @@
 //! Records in the cluster what a lab serves on this machine, for the ingress and for tools.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use anyhow::Result;
 use client::{Client, PatchKind, Target, WriteOptions};
@@ -31,8 +32,8 @@ pub(super) async fn ports(client: &Client, lab: &Lab) -> Result<()> {
 
 /// Names the registry for tools such as Tilt (KEP-1755).
 pub(super) async fn registry(client: &Client, lab: &Lab, port: u16) -> Result<()> {
-    let hosting =
-        format!("host: \"localhost:{port}\"\nhostFromClusterNetwork: \"{}:{port}\"\n", lab.gateway());
+    let on_gateway = SocketAddr::new(lab.gateway(), port);
+    let hosting = format!("host: \"localhost:{port}\"\nhostFromClusterNetwork: \"{on_gateway}\"\n");
     apply(client, "local-registry-hosting", json!({"localRegistryHosting.v1": hosting})).await
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use ipnet::Ipv4Net;
 
+use crate::family::IpFamilies;
 use crate::port::{Port, listen_address};
 use crate::volume::Volume;
 
@@ -41,6 +42,9 @@ pub(crate) struct UpArgs {
     /// Subnet of the nodes: this machine gets .1, and load balancers get .200 to .250 [default: the first free one from 10.211.0.0/24]
     #[arg(long, value_name = "A.B.C.0/24")]
     pub subnet: Option<Ipv4Net>,
+    /// IP families of the nodes and the cluster. IPv6 addresses follow --subnet: 10.211.0.11 becomes fd77:10:211::11 [default: ipv4]
+    #[arg(long, value_name = "FAMILY")]
+    pub ip_family: Option<IpFamilies>,
     /// Put the workers into a subnet of their own, which this machine routes to.
     #[arg(long, value_name = "A.B.C.0/24")]
     pub worker_subnet: Option<Ipv4Net>,

@@ -16,6 +16,7 @@ use deploy::cluster;
 use deploy::config::Config;
 use deploy::node::Host;
 use deploy::progress::{Progress, Timeout};
+use deploy::text::comma_separated;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use nix::sys::signal::{Signal, kill};
@@ -114,9 +115,9 @@ fn prepare(directory: &Path, name: &str, args: &UpArgs, config: Option<&Config>)
             lab.suggest("start")
         );
     }
-    if !lab.isolated && !identity::resolvers(false).contains("nameserver") {
+    if !lab.isolated && !identity::resolvers(&lab).contains("nameserver") {
         eprintln!(
-            "warning: nodes cannot resolve outside names: /etc/resolv.conf has no server beyond loopback"
+            "warning: nodes cannot resolve outside names: /etc/resolv.conf has no server of their IP family beyond loopback"
         );
     }
     lab.save()?;
@@ -192,7 +193,7 @@ fn failing(lab: &Lab) -> String {
 fn list_machines(lab: &Lab) {
     for machine in &lab.machines {
         let role = if machine.control_plane { "control plane" } else { "worker" };
-        println!("  {:<10} {:<15} {role}", machine.name, machine.address);
+        println!("  {:<10} {:<15} {role}", machine.name, comma_separated(lab.addresses(machine)));
     }
 }
 

@@ -11,8 +11,9 @@ use ipnet::Ipv4Net;
 use super::args::UpArgs;
 use super::reconfigure::sets_grace_period;
 use crate::autoscaling::Autoscaling;
+use crate::family::Family;
 use crate::state::{Lab, LabOptions, Setup};
-use crate::{mounts, network, node_group, registry, subnet, suggest};
+use crate::{forwarding, mounts, network, node_group, registry, subnet, suggest};
 
 const DEFAULT_SCALE_DOWN_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u32 = 20;
@@ -35,18 +36,25 @@ pub(super) fn create(directory: &Path, name: &str, args: &UpArgs, config: Option
         "{} has files but no lab, and `lab down` would delete them: choose another --name",
         directory.display()
     );
+    let in_both = |subnet| [Family::V4, Family::V6].map(|family| family.subnet(subnet));
     let mut taken = network::routed()?;
     // After a reboot, a lab has no routes until it starts.
     for other in Lab::all(&directory.with_file_name(""))?.into_iter().flatten() {
-        taken.extend(other.subnets().map(|subnet| (subnet.into(), format!("the lab {}", other.name))));
+        taken.extend(
+            other.subnets().flat_map(in_both).map(|subnet| (subnet, format!("the lab {}", other.name))),
+        );
     }
+    let families = args.ip_family.unwrap_or_default();
+    let ensure_free = |candidate: Ipv4Net, taken: &[_]| {
+        subnet::ensure_free(families.all().map(|family| family.subnet(candidate)), taken)
+    };
     for given in args.subnet.into_iter().chain(args.worker_subnet) {
-        subnet::ensure_free(given, &taken)?;
+        ensure_free(given, &taken)?;
     }
     let ranges = config.iter().flat_map(|config| config.pod_ranges.iter().chain(&config.service_ranges));
-    let own = ranges.map(|range| range.0).chain(args.worker_subnet.map(Into::into));
+    let own = ranges.map(|range| range.0).chain(args.worker_subnet.into_iter().flat_map(in_both));
     taken.extend(own.map(|range| (range, "this lab".to_owned())));
-    let subnet = args.subnet.map_or_else(|| subnet::first_free(&taken), Ok)?;
+    let subnet = args.subnet.map_or_else(|| subnet::first_free(|subnet| ensure_free(subnet, &taken)), Ok)?;
     let options = LabOptions { config: config.cloned(), ..options(args, subnet)? };
     let lab = Lab::plan(directory.to_owned(), name, options)?;
     ensure!(
@@ -54,14 +62,20 @@ pub(super) fn create(directory: &Path, name: &str, args: &UpArgs, config: Option
         "the bridge {} exists, so another state directory has a lab of this name: choose another --name",
         lab.bridge()
     );
-    Ok(Lab { forwarded_before: network::forwards(), ..lab })
+    Ok(Lab {
+        forwarded_before: forwarding::is_on(Family::V4),
+        forwarded_ipv6_before: families.has(Family::V6) && forwarding::is_on(Family::V6),
+        ..lab
+    })
 }
 
 /// Applies the flags that a lab takes at any time, except those that `reconfigure` rolls out.
 pub(super) fn update(lab: &mut Lab, args: &UpArgs, config: Option<&Config>) -> Result<()> {
+    config.into_iter().try_for_each(|config| lab.ip_families.check_ranges(config))?;
     if args.workers.is_some_and(|wanted| usize::from(wanted) > lab.fixed_workers()) {
         let options = LabOptions {
             control_planes: u8::try_from(lab.cluster.members.len())?,
+            ip_families: lab.ip_families,
             worker_subnet: lab.worker_subnet.map(|workers| workers.0),
             ..options(args, lab.subnet)?
         };
@@ -105,6 +119,7 @@ pub(super) fn unapplied(lab: &Lab, args: &UpArgs, config: Option<&Config>) -> Re
         ("control-planes", differs(args.control_planes.map(usize::from), lab.cluster.members.len()), fixed),
         ("subnet", differs(args.subnet.map(|given| given.trunc()), lab.subnet), fixed),
         ("worker-subnet", differs(args.worker_subnet.map(|given| Some(given.trunc())), worker_subnet), fixed),
+        ("ip-family", differs(args.ip_family, lab.ip_families), fixed),
         ("isolated", args.isolated && !lab.isolated, fixed),
         ("empty", args.empty && lab.setup != Setup::Empty, fixed),
         ("partial", args.partial && !lab.partial, fixed),
@@ -174,6 +189,7 @@ fn options(args: &UpArgs, subnet: Ipv4Net) -> Result<LabOptions> {
     };
     Ok(LabOptions {
         subnet,
+        ip_families: args.ip_family.unwrap_or_default(),
         control_planes: args.control_planes.unwrap_or(1),
         workers: args.workers.unwrap_or(2),
         binaries: Binaries {
@@ -210,7 +226,7 @@ mod tests {
     #[test]
     fn each_flag_that_an_existing_lab_does_not_follow_gets_a_warning() {
         let flags = "--workers=0 --control-planes=3 --subnet=10.1.1.0/24 --worker-subnet=10.1.2.0/24 --isolated \
-                     --empty --partial --store=other --bin-dir=/";
+                     --ip-family=ipv6 --empty --partial --store=other --bin-dir=/";
         for flag in flags.split(' ') {
             let mut lab = Lab { isolated: false, ..Lab::example() };
             let warnings = up(&mut lab, flag);
