@@ -7,7 +7,7 @@ use process::{Backoff, Drain};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// The host's state, with the newest cluster record that the agent has seen.
 pub(crate) type HostWatch = watch::Receiver<Host>;

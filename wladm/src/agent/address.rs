@@ -1,5 +1,5 @@
-//! The task of a worker's agent that moves the host once its address is gone and an administrator has allowed the new
-//! one.
+//! The task that records the interfaces of the host's addresses. On a worker, it also moves the host once its address
+//! is gone and an administrator has allowed the new one.
 
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
@@ -14,7 +14,8 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::node::{Host, address};
+use crate::node::address::{self, Interfaces};
+use crate::node::host::Host;
 
 /// The delay after a change, in which a DHCP client may put the address back.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
@@ -24,6 +25,8 @@ const BACKOFF: Backoff = Backoff::new(SETTLE_DELAY, Duration::from_secs(30));
 /// Runs `wladm address change` for as long as that is needed. The command ends by restarting the agent.
 pub(crate) async fn run(mut files: watch::Receiver<()>) -> Result<()> {
     let addresses = subscribe().context("cannot watch this host's addresses")?;
+    record(&Host::open()?);
+
     let mut delay = SETTLE_DELAY;
     loop {
         tokio::time::sleep(delay).await;
@@ -31,7 +34,8 @@ pub(crate) async fn run(mut files: watch::Receiver<()>) -> Result<()> {
         while addresses.try_recv(&mut [0]).is_ok() {}
         files.mark_unchanged();
         let host = Host::open()?;
-        if address::problems(&host)?.is_empty() {
+        record(&host);
+        if host.machine.control_plane || !address::can_move(&host)? {
             let mut notification = [0];
             tokio::select! {
                 _ = addresses.recv(&mut notification) => {}
@@ -49,6 +53,12 @@ pub(crate) async fn run(mut files: watch::Receiver<()>) -> Result<()> {
             warn!("this host's address has changed: {error}");
         }
         delay = BACKOFF.next(delay);
+    }
+}
+
+fn record(host: &Host) {
+    if let Err(error) = Interfaces::update(host) {
+        warn!("cannot record the interfaces of this host's addresses: {error:#}");
     }
 }
 

@@ -23,7 +23,7 @@ use crate::backups::{annotations, save, store_binary};
 use crate::config::S3Config;
 use crate::health::backups::{Report, Series, annotation, printable};
 use crate::machine::ETC;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::task::{self, HostWatch};
 use crate::volume_move::backup_stop::BackupStop;
 

@@ -22,7 +22,8 @@ use super::probe_schedule::{MIN_INTERVAL, ProbeSchedule};
 use crate::cluster::connect;
 use crate::files;
 use crate::machine::{API_PORT, ETC};
-use crate::node::{Host, ingress, leaves};
+use crate::node::host::Host;
+use crate::node::{ingress, leaves};
 use crate::task::HostWatch;
 
 /// The others are asked once the server in use has not responded for so long. It may still win, as it does when all

@@ -12,8 +12,9 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::config::containerd::Handler;
+use crate::node::host::Host;
 use crate::node::runtime::{self, Containerd, installed};
-use crate::node::{self, Host, services};
+use crate::node::{self, services};
 use crate::task::{HostWatch, spawn_restarting};
 
 /// How long an observation must last before it is acted on.
@@ -38,7 +39,7 @@ struct Debounce {
 
 /// Starts the task, unless the user runs the runtime.
 pub(super) fn spawn(current: &HostWatch, changes: &watch::Receiver<()>, drain: &Drain) {
-    if let Some(containerd) = Containerd::of(&current.borrow()) {
+    if let Some(containerd) = Containerd::on(&current.borrow()) {
         let (current, changes) = (current.clone(), changes.clone());
         spawn_restarting(drain, "containerd", move || run(containerd, current.clone(), changes.clone()));
     }

@@ -20,7 +20,7 @@ use crate::health::host_report::HostReport;
 use crate::health::round::{Checker, bounded};
 use crate::health::{Check, Outcome, Report, socket};
 use crate::machine::ETC;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::task::{HostWatch, spawn_restarting};
 
 const METRICS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10243);

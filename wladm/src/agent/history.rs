@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::supervisor::fence::Fence;
 use crate::store::history::survey::Survey;

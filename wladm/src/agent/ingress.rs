@@ -9,8 +9,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use tracing::debug;
 
 use crate::cluster;
-use crate::cluster::record::Cluster;
-use crate::node::Host;
+use crate::cluster::record::ClusterRecord;
+use crate::node::host::Host;
 use crate::node::ingress::{self, CONTROLLER, PROXY};
 use crate::task::HostWatch;
 
@@ -51,7 +51,7 @@ async fn activate(client: &Client, host: &Host) -> Result<()> {
         return Ok(());
     }
     // Not the host's copy: after a downtime, that may name nodes which are no longer chosen.
-    let record = Cluster::fetch(client).await?;
+    let record = ClusterRecord::fetch(client).await?;
     cluster::ingress::grant(
         client,
         &record,

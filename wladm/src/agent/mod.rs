@@ -40,7 +40,7 @@ use crate::backups::volumes::copies::mirror;
 use crate::backups::volumes::transfer::MOVE_INVITATION;
 use crate::health::host_report::HostReport;
 use crate::machine::{ETC, LOCAL_API};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::leaves::SUPER_ADMIN_CONF;
 use crate::node::supervisor::fence::Fence;
@@ -78,6 +78,9 @@ pub async fn run() -> Result<()> {
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     certs::spawn(&client, &current, &drain);
     orders::spawn(&client, &current, &drain);
+    let changes = changes::spawn(&drain);
+    let own = changes.clone();
+    spawn_restarting(&drain, "address", move || address::run(own.clone()));
     if current.borrow().settings.witness {
         let name = current.borrow().machine.name.clone();
         spawn_restarting(&drain, "host-report", move || {
@@ -87,7 +90,6 @@ pub async fn run() -> Result<()> {
         return Ok(());
     }
     wireguard::spawn(&client, &current, &drain);
-    let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
     shims::spawn(&current, &changes, &drain);
     pause_image::spawn(&current, &changes, &drain);
@@ -119,8 +121,6 @@ pub async fn run() -> Result<()> {
         let own = approver.clone();
         spawn_restarting(&drain, "claims", move || own.clone().bind_claims());
         spawn_restarting(&drain, "approver", move || approver.clone().run());
-    } else {
-        spawn_restarting(&drain, "address", move || address::run(changes.clone()));
     }
     drain.until_signal(Duration::from_secs(1)).await?;
     let host = last.borrow().clone();

@@ -11,7 +11,7 @@ use process::Drain;
 use tracing::info;
 
 use crate::cluster::{NAMESPACE, record};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::supervisor::Supervisor;
 use crate::orders::order::{FORMAT, Order, State};
 use crate::task::{HostWatch, spawn_restarting};

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::{images, snapshotters};
 use crate::task::{HostWatch, spawn_restarting};
 

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::generations::Feature;
 use crate::config::Component;
-use crate::node::Host;
+use crate::node::host::Host;
 
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// The default of `--node-monitor-grace-period`, within which a node must leave a failed server and renew its Lease.

@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::Secret;
 use tokio::sync::watch;
 use tracing::info;
 
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::cluster::{self, NAMESPACE, shared_keys};
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// Watches the record until the watch ends.
 pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<()> {
@@ -17,7 +17,7 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
     if host.machine.control_plane && record::read_secret(&client, record::NAME).await?.is_empty() {
         // Somebody deleted it, or the cluster is a lab of the first release.
         info!("storing the cluster's record");
-        cluster::apply_manifests(&client, &host.cluster.config).await?;
+        cluster::apply_builtins(&client, &host.cluster.config).await?;
         shared_keys::publish(&client, &host.keys()?).await?;
         host.cluster.publish(&client).await?;
     }
@@ -31,7 +31,7 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
             RawKind::Added | RawKind::Modified => {}
         }
         let secret: Secret = client::decode(&event.object)?;
-        let cluster = Cluster::from_data(&secret.data.unwrap_or_default())?;
+        let cluster = ClusterRecord::from_data(&secret.data.unwrap_or_default())?;
         // A member's copy must keep naming its fellow members, whose word alone can fence it.
         ensure!(
             !host.machine.control_plane
@@ -44,7 +44,7 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
         }
         publish.borrow().save_cluster()?;
         if host.machine.control_plane {
-            Cluster::share_with_tokens(&client).await?;
+            ClusterRecord::share_with_tokens(&client).await?;
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::config::containerd::is_handler_name;
 use crate::node::runtime::installed::KNOWN_RUNTIMES;
 use crate::node::runtime::{self, Containerd};
@@ -31,7 +31,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Starts the tasks, unless the user runs the runtime.
 pub(super) fn spawn(client: &Client, current: &HostWatch, changes: &watch::Receiver<()>, drain: &Drain) {
-    if Containerd::of(&current.borrow()).is_none() {
+    if Containerd::on(&current.borrow()).is_none() {
         return;
     }
     let own = (client.clone(), current.clone(), changes.clone());
@@ -89,7 +89,7 @@ async fn create_classes(client: Client, mut current: HostWatch) -> Result<()> {
 
 /// The handlers that may get a class. Nodes set their own labels, so this bounds the classes that a node can have
 /// created to the known and configured ones.
-fn class_names(config: &Config) -> BTreeSet<String> {
+fn class_names(config: &ClusterConfig) -> BTreeSet<String> {
     let configured = config.containerd.parts().flat_map(|part| part.runtimes.keys().cloned());
     configured.chain(KNOWN_RUNTIMES.map(|(name, ..)| name.to_owned())).collect()
 }

@@ -28,7 +28,7 @@ struct Shim {
 
 /// Starts the task, unless the user runs the runtime. `changes` notifies about once a minute, or more often.
 pub(super) fn spawn(current: &HostWatch, changes: &watch::Receiver<()>, drain: &Drain) {
-    if let Some(containerd) = Containerd::of(&current.borrow()) {
+    if let Some(containerd) = Containerd::on(&current.borrow()) {
         let changes = changes.clone();
         spawn_restarting(drain, "shims", move || run(containerd.socket, changes.clone()));
     }

@@ -1,6 +1,6 @@
 //! The virtual IP, as in kube-vip's ARP mode: the control plane that holds a Lease has it on its interface.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,7 +15,8 @@ use tracing::{debug, info, warn};
 use crate::cluster::{NAMESPACE, connect, record};
 use crate::command::run_line;
 use crate::machine::API_PORT;
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::store::history::LocalHistory;
 use crate::task::HostWatch;
 use crate::{files, network};
@@ -37,7 +38,7 @@ const MAX_MISSED_PROBES: u32 = 10;
 pub(super) async fn run(mut current: HostWatch) -> Result<()> {
     let host = current.wait_for(|host| host.cluster.config.virtual_ip.is_some()).await?.clone();
     let address = host.cluster.config.virtual_ip.context("the cluster has no virtualIP")?;
-    let interface = network::interface_for(address.into())?
+    let interface = network::interface_for(address)?
         .with_context(|| format!("no interface of this host is on the subnet of the virtual IP {address}"))?;
     // Not through the balancer: the holder must be a host whose own API server works.
     let own = SocketAddr::new(host.machine.address, API_PORT).to_string();
@@ -58,7 +59,7 @@ pub(super) async fn run(mut current: HostWatch) -> Result<()> {
 }
 
 /// Keeps a rehearsal from taking the address of the real cluster, whose store it may be unable to reach.
-async fn wait_until_free(address: Ipv4Addr) {
+async fn wait_until_free(address: IpAddr) {
     let is_served = || async move {
         matches!(timeout(PROBE_INTERVAL, TcpStream::connect((address, API_PORT))).await, Ok(Ok(_)))
     };
@@ -95,18 +96,24 @@ async fn run_election(client: &Client, name: &str, holds: watch::Sender<bool>) -
 /// Keeps the address for as long as this host holds the Lease and its API server is ready.
 async fn hold(
     client: &Client,
-    address: Ipv4Addr,
+    address: IpAddr,
     interface: &str,
     mut held: watch::Receiver<bool>,
 ) -> Result<()> {
-    let lifetime = format!("valid_lft {ADDRESS_SECONDS} preferred_lft {ADDRESS_SECONDS}");
+    let entry = match address {
+        IpAddr::V4(_) => format!("{address}/32 preferred_lft {ADDRESS_SECONDS}"),
+        // Deprecated, or the host's own connections would have it as their source and break at a failover. Duplicate
+        // address detection would fail while the previous holder's has yet to expire.
+        IpAddr::V6(_) => format!("{address}/128 preferred_lft 0 nodad noprefixroute"),
+    };
+
     loop {
         held.wait_for(|holds| *holds).await?;
         connect::probe(client, REQUEST_TIMEOUT).await?;
         if *held.borrow() {
-            run_line(&format!("ip address replace {address}/32 dev {interface} {lifetime}"))?;
-            // Announced on every round, as a neighbour's ARP cache may have heard the previous holder last.
-            announce(address, interface).context("cannot announce the virtual IP")?;
+            run_line(&format!("ip address replace {entry} valid_lft {ADDRESS_SECONDS} dev {interface}"))?;
+            // Announced on every round, as a neighbour's cache may have heard the previous holder last.
+            network::neighbours::announce(interface, address).context("cannot announce the virtual IP")?;
         }
         sleep(RENEW_INTERVAL).await;
     }
@@ -142,11 +149,4 @@ async fn renew(
         Err(error) if error.is_conflict() || error.is_already_exists() => Ok(false),
         written => written.map(|_| true),
     }
-}
-
-/// Sends an ARP announcement (RFC 5227, 2.3).
-fn announce(address: Ipv4Addr, interface: &str) -> Result<()> {
-    let links = netlink::Socket::route()?.links()?;
-    let link = links.iter().find(|link| link.name == interface && !link.hardware.is_empty());
-    Ok(netlink::arp::announce(link.context("the interface has no link address")?, address)?)
 }

@@ -20,7 +20,7 @@ use crate::backups::catalog::Name;
 use crate::backups::volumes::copies::{Directory, Holdings, Retention, local, mirror};
 use crate::backups::volumes::volume::Volume;
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
-use crate::node::Host;
+use crate::node::host::Host;
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a command may hold the port of transfers before that counts as a failure.

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use crate::health::backups::{Report, Series, annotation};
-use crate::node::Host;
+use crate::node::host::Host;
 
 const PATCH_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::encryption::Identities;
 use super::framing;
 use super::volumes::{self, Entry};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::pki::keys::{CAS, Keys};
 
 /// The metadata and keys of an archive.
@@ -23,7 +23,7 @@ pub(crate) struct Manifest {
     pub node: String,
     /// The version of wladm that wrote the archive.
     pub release: String,
-    pub cluster: Cluster,
+    pub cluster: ClusterRecord,
     pub keys: Keys,
     /// Whether volumes follow the snapshot.
     #[serde(default)]

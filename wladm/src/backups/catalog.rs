@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 
 use super::archive;
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::pki::keys::Keys;
 use crate::store::history::LocalHistory;

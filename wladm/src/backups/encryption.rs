@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::config::{Backup, read_text};
+use crate::config::{BackupConfig, read_text};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 
@@ -61,7 +61,7 @@ impl Identities {
 /// recipient's private key, so each archive gets one more recipient, whose key is never stored.
 pub(crate) fn write(
     mut out: impl Write,
-    config: &Backup,
+    config: &BackupConfig,
     fill: impl FnOnce(&mut dyn Write) -> Result<()>,
 ) -> Result<Identities> {
     let recipients = config.parse_recipients()?;

@@ -14,7 +14,8 @@ use super::store_binary::{self, StoreBinary};
 use crate::command;
 use crate::config::Component;
 use crate::node::data_directory::DataDirectory;
-use crate::node::{Host, data_links};
+use crate::node::data_links;
+use crate::node::host::Host;
 
 /// Holds a copy of the member's files meanwhile. The next run removes what a killed one has left.
 const COPY: &str = "/var/lib/windlass/store-copy";

@@ -12,7 +12,8 @@ use serde::Deserialize;
 use super::space;
 use crate::config::Component;
 use crate::files;
-use crate::node::{Host, services};
+use crate::node::host::Host;
+use crate::node::services;
 
 /// The common suffixes of the `nodefs` and `imagefs` signals.
 const BYTES: &str = "fs.available";

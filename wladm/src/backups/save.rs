@@ -21,7 +21,8 @@ use super::store_binary::{self, StoreBinary};
 use super::volumes::copies::Index;
 use super::volumes::{self, Entry, Source};
 use super::{encryption, framing};
-use crate::node::{Host, data_links, members};
+use crate::node::host::Host;
+use crate::node::{data_links, members};
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
 /// The age from which an empty temporary file has no writer that is about to lock it.

@@ -9,7 +9,8 @@ use serde::Deserialize;
 
 use super::archive::Archive;
 use crate::config::Component;
-use crate::node::{Host, StoreStart, release, services};
+use crate::node::host::Host;
+use crate::node::{StoreStart, release, services};
 
 const NAME: &str = "windlass-store";
 

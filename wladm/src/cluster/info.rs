@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 
-use super::record::Cluster;
+use super::record::ClusterRecord;
 use super::{MANAGED_BY, apply, apply_manifest, discovery, is_managed};
 use crate::machine::API_PORT;
 
@@ -19,8 +19,8 @@ const RBAC: &str = include_str!("../../../deploy/manifests/cluster-info.yaml");
 
 /// Creates or updates the ConfigMap, and keeps the bootstrap signer's entries. One that somebody else created is left
 /// alone.
-pub(crate) async fn publish(client: &Client, cluster: &Cluster) -> Result<()> {
-    let virtual_ip = cluster.config.virtual_ip.map(|address| SocketAddr::new(address.into(), API_PORT));
+pub(crate) async fn publish(client: &Client, cluster: &ClusterRecord) -> Result<()> {
+    let virtual_ip = cluster.config.virtual_ip.map(|address| SocketAddr::new(address, API_PORT));
     let Some(server) = virtual_ip.or(cluster.api_servers().first().copied()) else { return Ok(()) };
     let present = get(client).await?;
     match &present {

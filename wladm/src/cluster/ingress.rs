@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::MANAGED_BY;
 use super::generations::Feature;
-use super::record::Cluster;
-use crate::config::{BuiltIn, Component, Config};
+use super::record::ClusterRecord;
+use crate::config::{BuiltIn, ClusterConfig, Component};
 
 const CLASS: &str = "windlass";
 /// Holds the ingress's Services, EndpointSlices, Lease, ConfigMaps and copies of Secrets, so that it may write no others.
@@ -23,7 +23,7 @@ const REPLICA_MANIFEST: &str = include_str!("../../../deploy/manifests/ingress-r
 const ACME_MANIFEST: &str = include_str!("../../../deploy/manifests/acme.yaml");
 
 /// Creates the class; one that exists is not changed. If the ingress is disabled, deletes class and namespace.
-pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
+pub(super) async fn reconcile(client: &Client, config: &ClusterConfig) -> Result<()> {
     let (classes, all) = (Target::of::<IngressClass>(), ListOptions::default());
     if !config.has(BuiltIn::Ingress) {
         delete_if_managed(client, &Target::of::<ClusterRoleBinding>().named("windlass:ingress-proxy"))
@@ -53,7 +53,7 @@ pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
 }
 
 /// Gives the ACME controller its permissions while the cluster uses ACME.
-pub(super) async fn reconcile_acme(client: &Client, config: &Config) -> Result<()> {
+pub(super) async fn reconcile_acme(client: &Client, config: &ClusterConfig) -> Result<()> {
     if config.acme.is_some() || config.extra_flag(Component::ControllerManager, "acme-directory").is_some() {
         return super::apply_manifest(client, ACME_MANIFEST).await;
     }
@@ -66,7 +66,7 @@ pub(crate) fn proxy_user(node: &str) -> String {
 }
 
 /// The pods that the ingress counts as for NetworkPolicies, as the JSON that windlass-proxy reads from its Namespace.
-pub(crate) fn policy_peers(cluster: &Cluster) -> Option<String> {
+pub(crate) fn policy_peers(cluster: &ClusterRecord) -> Option<String> {
     let config = cluster.config.ingress.clone().unwrap_or_default();
     let is_on = config.wants_policy_identity().unwrap_or(cluster.defaults_to(Feature::IngressPolicyIdentity));
     let own = json!({"namespace": NAMESPACE, "labels": {"app.kubernetes.io/name": NAMESPACE}});
@@ -77,7 +77,7 @@ pub(crate) fn policy_peers(cluster: &Cluster) -> Option<String> {
 /// Applies the namespace, the controller's permissions, and those of the proxies on `nodes` and no others.
 pub(crate) async fn grant(
     client: &Client,
-    cluster: &Cluster,
+    cluster: &ClusterRecord,
     nodes: &BTreeSet<String>,
     are_control_planes: bool,
 ) -> Result<()> {

@@ -26,7 +26,8 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::config::{BuiltIn, Component, Config};
+pub use crate::compat::cluster::{apply_manifests, ensure_ready};
+use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::machine::Machine;
 
 /// The namespace of all that wladm stores.
@@ -44,7 +45,7 @@ pub(crate) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-pl
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// Applies the objects that every Windlass cluster has. Idempotent.
-pub async fn apply_manifests(client: &Client, config: &Config) -> Result<()> {
+pub(crate) async fn apply_builtins(client: &Client, config: &ClusterConfig) -> Result<()> {
     let autoscaler = config.extra_flag(Component::Scheduler, "cloud-provider").map(|_| NODE_AUTOSCALER);
     previous_release::preserve(client).await?;
     for manifest in MANIFESTS.into_iter().chain(autoscaler) {
@@ -63,7 +64,7 @@ pub async fn apply_manifests(client: &Client, config: &Config) -> Result<()> {
 }
 
 /// Gives the administrators of a hardened cluster their role.
-pub(crate) async fn bind_admins(client: &Client, config: &Config) -> Result<()> {
+pub(crate) async fn bind_admins(client: &Client, config: &ClusterConfig) -> Result<()> {
     if config.is_hardened() { apply_manifest(client, ADMINS).await } else { Ok(()) }
 }
 
@@ -74,7 +75,7 @@ fn is_managed(metadata: &ObjectMeta) -> bool {
 
 /// Creates the Service `kube-dns`, which reserves the address at which the proxy serves DNS and is where tools look it
 /// up. One that somebody else created is left alone.
-async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
+async fn reserve_dns_address(client: &Client, config: &ClusterConfig) -> Result<()> {
     let (services, key) = (client.api::<Service>(), Key::new(NAMESPACE, "kube-dns"));
     let is_wanted = config.has(BuiltIn::Dns) && config.has(BuiltIn::Proxy);
     if let Some(present) = services.get(&key).await? {
@@ -138,7 +139,11 @@ async fn apply(client: &Client, object: &Value) -> Result<()> {
 
 /// Fails unless the machine's node is Ready or, where that waits for the user's CNI plugin, registered. Labels a
 /// control plane as such, which its kubelet may not.
-pub async fn ensure_ready(client: &Client, machine: &Machine, config: &Config) -> Result<()> {
+pub(crate) async fn ensure_node_ready(
+    client: &Client,
+    machine: &Machine,
+    config: &ClusterConfig,
+) -> Result<()> {
     let (nodes, key) = (client.api::<Node>(), Key::new("", &machine.name));
     let node = nodes.get(&key).await?.with_context(|| format!("{} has not registered", machine.name))?;
     let is_labelled = node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE_LABEL));

@@ -12,7 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use super::NAMESPACE;
-use crate::config::Config;
+pub use crate::compat::cluster::Cluster;
+use crate::config::ClusterConfig;
 use crate::format::Format;
 use crate::machine::{API_PORT, Machine};
 
@@ -29,8 +30,8 @@ pub(crate) type Data = BTreeMap<String, ByteString>;
 
 /// The cluster record: configuration, control planes and CA bundle.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Cluster {
-    pub config: Config,
+pub(crate) struct ClusterRecord {
+    pub config: ClusterConfig,
     /// The hosts that run an API server and a store member.
     pub control_planes: Vec<Machine>,
     /// The hosts that run only a store member.
@@ -43,7 +44,7 @@ pub struct Cluster {
     pub defaults: u32,
 }
 
-impl Cluster {
+impl ClusterRecord {
     /// Reads the record from the API server.
     pub(crate) async fn fetch(client: &Client) -> Result<Self> {
         Self::from_data(&read_secret(client, NAME).await?)
@@ -143,10 +144,7 @@ impl Cluster {
 
     /// The URL for the kubeconfigs that the control plane `machine` issues to people.
     pub(crate) fn server_for_users(&self, machine: &Machine) -> String {
-        let address = self
-            .config
-            .virtual_ip
-            .map_or(self.public_address(machine).unwrap_or(machine.address), Into::into);
+        let address = self.config.virtual_ip.or(self.public_address(machine)).unwrap_or(machine.address);
         format!("https://{}", SocketAddr::new(address, API_PORT))
     }
 
@@ -203,8 +201,10 @@ mod tests {
     use super::*;
 
     fn named_cluster(name: &str) -> Data {
-        let cluster =
-            Cluster { config: Config { name: name.to_owned(), ..Config::default() }, ..Cluster::default() };
+        let cluster = ClusterRecord {
+            config: ClusterConfig { name: name.to_owned(), ..ClusterConfig::default() },
+            ..ClusterRecord::default()
+        };
         [(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster).unwrap().into()))].into()
     }
 
@@ -218,14 +218,14 @@ mod tests {
                 )),
                 _ => Ok(named_cluster("copy")),
             };
-            let name = Cluster::fetch_readable(read).await.ok().map(|cluster| cluster.config.name);
+            let name = ClusterRecord::fetch_readable(read).await.ok().map(|cluster| cluster.config.name);
             assert_eq!(name.as_deref(), expected);
         }
     }
 
     #[test]
     fn a_token_of_a_new_cluster_reads_no_registry_password() {
-        let mut cluster = Cluster::default();
+        let mut cluster = ClusterRecord::default();
         cluster.config.registries = serde_yaml::from_str(
             "{a.example: {mirrors: ['https://u:hunter2@m'], username: u, password: hunter2}}",
         )

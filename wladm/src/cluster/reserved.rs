@@ -7,19 +7,19 @@ use anyhow::{Result, ensure};
 use cloud::bare_metal::AddressRange;
 use ipnet::IpNet;
 
-use super::record::Cluster;
+use super::record::ClusterRecord;
 use crate::config::Component;
 use crate::network::is_dns_name;
 
 /// Fails unless a worker may have this name, which is a lower-case DNS name or an IPv4 address.
-pub(crate) fn check_node_name(cluster: &Cluster, name: &str) -> Result<()> {
+pub(crate) fn check_node_name(cluster: &ClusterRecord, name: &str) -> Result<()> {
     ensure!(is_dns_name(name), "{name:?} is not a lower-case DNS name");
     check_not_control_plane(cluster, name)?;
     name.parse().map_or_else(|_| check_dns_name(cluster, name), |address| check_address(cluster, address))
 }
 
 /// Fails unless a worker's certificate may have this DNS name.
-pub(crate) fn check_dns_name(cluster: &Cluster, name: &str) -> Result<()> {
+pub(crate) fn check_dns_name(cluster: &ClusterRecord, name: &str) -> Result<()> {
     ensure!(is_dns_name(name), "{name:?} is not a lower-case DNS name");
     ensure!(!resembles_address(name), "the DNS name {name} could be read as an IP address");
     let domain = &cluster.config.cluster_domain;
@@ -30,7 +30,7 @@ pub(crate) fn check_dns_name(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// Fails unless a worker's certificate may have this address, which is not an IPv4-mapped one.
-pub(crate) fn check_address(cluster: &Cluster, address: IpAddr) -> Result<()> {
+pub(crate) fn check_address(cluster: &ClusterRecord, address: IpAddr) -> Result<()> {
     let is_local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
@@ -60,7 +60,7 @@ pub(crate) fn canonical(text: &str) -> String {
 }
 
 /// Rejects a control plane's name or address. Control planes sign their own certificates, so the requester is none.
-fn check_not_control_plane(cluster: &Cluster, name: &str) -> Result<()> {
+fn check_not_control_plane(cluster: &ClusterRecord, name: &str) -> Result<()> {
     let hosts = cluster.store_members().flat_map(|one| [one.name.clone(), one.address.to_string()]);
     let hosts = hosts.chain(cluster.config.public_addresses.values().map(ToString::to_string));
     let covers = |taken: String| match taken.strip_prefix("*.") {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use client::Client;
 use k8s_openapi::ByteString;
 
-use super::record::{Cluster, Data, read_secret, update_secret};
+use super::record::{ClusterRecord, Data, read_secret, update_secret};
 use super::token::Token;
 use crate::format::Format;
 use crate::pki::keys::{Keys, SEALING_KEY};
@@ -53,16 +53,16 @@ pub(crate) async fn store_if_newer(client: &Client, keys: &Keys) -> Result<()> {
 }
 
 /// Copies the stored keys' CA bundle to the cluster's record, where workers read it. Returns both.
-pub(crate) async fn share_bundle(client: &Client, sealing_keys: &[String]) -> Result<(Keys, Cluster)> {
+pub(crate) async fn share_bundle(client: &Client, sealing_keys: &[String]) -> Result<(Keys, ClusterRecord)> {
     let mut keys = fetch(client, sealing_keys).await?;
     loop {
-        let copy = |cluster: &mut Cluster| {
+        let copy = |cluster: &mut ClusterRecord| {
             keys.file("ca.crt")?.clone_into(&mut cluster.ca);
             Ok(())
         };
-        let mut cluster = Cluster::fetch(client).await?;
+        let mut cluster = ClusterRecord::fetch(client).await?;
         if cluster.ca != keys.file("ca.crt")? {
-            cluster = Cluster::update(client, copy).await?;
+            cluster = ClusterRecord::update(client, copy).await?;
         }
         // No transaction covers two Secrets: somebody may have stored and shared newer keys meanwhile.
         let newest = fetch(client, sealing_keys).await?;

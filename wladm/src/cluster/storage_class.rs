@@ -7,20 +7,25 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use super::{MANAGED_BY, is_managed};
-use crate::config::{BuiltIn, Config};
+use crate::config::{BuiltIn, ClusterConfig};
 
 const NAME: &str = "windlass-local";
 const IS_DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
 /// Creates the classes, or deletes them if they are disabled. One that exists is not changed, and volumes stay.
-pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
+pub(super) async fn reconcile(client: &Client, config: &ClusterConfig) -> Result<()> {
     reconcile_class(client, config, NAME, Value::Null).await?;
     reconcile_class(client, config, "windlass-sized", json!({ "enforceSize": "true" })).await?;
     reconcile_class(client, config, "windlass-shared", json!({ "sharedPath": "/mnt/windlass-shared" })).await
 }
 
-async fn reconcile_class(client: &Client, config: &Config, name: &str, parameters: Value) -> Result<()> {
+async fn reconcile_class(
+    client: &Client,
+    config: &ClusterConfig,
+    name: &str,
+    parameters: Value,
+) -> Result<()> {
     let (api, key, all) = (client.api::<StorageClass>(), Key::new("", name), ListOptions::default());
     match (api.get(&key).await?, config.has(BuiltIn::LocalStorage)) {
         (Some(present), false) if is_managed(&present.metadata) => {

@@ -11,11 +11,13 @@ use k8s_openapi::api::core::v1::Node;
 use super::model::{observe, quorum};
 use super::setup;
 use crate::cluster;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::fleet::{self, FleetArgs};
-use crate::config::{BuiltIn, Component, Config};
+use crate::config::default_ranges::ConfigFile;
+use crate::config::{BuiltIn, ClusterConfig, Component};
+use crate::node::host::Host;
 use crate::node::preflight::Proposal;
-use crate::node::{self, Host, crash_loop, leaves, preflight, services};
+use crate::node::{self, crash_loop, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 
@@ -45,13 +47,15 @@ pub enum ConfigCommand {
 /// Runs `wladm config`.
 pub async fn run(command: ConfigCommand) -> Result<()> {
     match command {
-        ConfigCommand::Defaults => print!("{}", Config::default().to_yaml()?),
+        ConfigCommand::Defaults => print!("{}", ClusterConfig::default().to_yaml()?),
         ConfigCommand::Show => {
             let cluster = Host::open()?.cluster;
             print!("{}{}", cluster.config.to_yaml()?, cluster.describe_defaults());
         }
         ConfigCommand::Apply { file, fleet, timeout } => {
-            let config = file.as_deref().map(Config::load).transpose()?;
+            let config = file.as_deref().map(ConfigFile::load).transpose()?;
+            let config =
+                config.map(|file| file.beside(&Host::open_store_member()?.cluster.config)).transpose()?;
             if fleet.all {
                 return fleet::configure(&fleet, config, timeout).await;
             }
@@ -70,7 +74,7 @@ pub async fn run(command: ConfigCommand) -> Result<()> {
 }
 
 /// Applies the configuration to this host. A new one is stored in the cluster only after the host has come up with it.
-async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -> Result<()> {
+async fn apply(host: &mut Host, new: Option<&ClusterConfig>, progress: &mut Progress) -> Result<()> {
     let client = match host.connect().await {
         // An earlier run may have been killed with this host's servers down. Its copy has the last good configuration.
         Err(_) if host.machine.control_plane && !host.settings.witness => {
@@ -81,17 +85,18 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
         }
         client => client?,
     };
-    host.cluster = Cluster::fetch(&client).await?;
+    host.cluster = ClusterRecord::fetch(&client).await?;
     setup::ensure_still_member(host, &host.cluster)?;
     let before = host.clone();
     let had_proxy = host.supervisor.observe()?.iter().any(|one| one.name == Component::Proxy.name());
     if let Some(config) = new {
         config.validate_change(&host.cluster.config)?;
+        fleet::ensure_hosts_can_read(host, config).await?;
         host.cluster.config = config.clone();
         if config.has_wireguard() != before.cluster.config.has_wireguard() {
             ensure_nodes_can_follow(host, progress).await?;
         }
-        crate::agent::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
+        crate::agent::certs::check_reservable(&client, &before.cluster, &host.cluster).await?;
     }
     preflight::report(&preflight::binaries(host, super::support::redact))?;
     // A rollout has checked the values on all hosts, and its way back must stay open.
@@ -117,12 +122,12 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
     }
     if let Some(config) = new {
         let client = host.connect().await?;
-        let store = |cluster: &mut Cluster| {
+        let store = |cluster: &mut ClusterRecord| {
             cluster.config = config.clone();
             Ok(())
         };
-        host.cluster = Cluster::update(&client, store).await?;
-        cluster::apply_manifests(&client, config).await?;
+        host.cluster = ClusterRecord::update(&client, store).await?;
+        cluster::apply_builtins(&client, config).await?;
     }
     if had_proxy && !host.cluster.config.has(BuiltIn::Proxy) {
         super::reset::clean_network(host)?;
@@ -154,7 +159,7 @@ fn restarts_store(host: &Host) -> bool {
 async fn converge(host: &Host, progress: &mut Progress) -> Result<()> {
     host.set_converged(false)?;
     if host.machine.control_plane {
-        leaves::sign_all(host, &host.keys()?)?;
+        leaves::issue_all(host, &host.keys()?)?;
     }
     setup::start_runtime(host, progress)?;
     node::runtime::wait_until_serving(host, progress).await?;

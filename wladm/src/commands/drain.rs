@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::volume_move::inventory::{self, Inventory, is_transient, loses_claim};
 use crate::volume_move::mover::{Mover, check_evictions};

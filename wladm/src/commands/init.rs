@@ -8,14 +8,16 @@ use clap::Args;
 use super::setup::{self, HostArgs};
 use super::token::join_command;
 use crate::cluster::generations::CURRENT_DEFAULTS;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::shared_keys;
 use crate::cluster::token::{CONTROL_PLANE_TTL, Token, TokenKind, WORKER_TTL};
-use crate::config::{Component, Config};
+use crate::config::Component;
+use crate::config::default_ranges::ConfigFile;
 use crate::health::verify::VerifyArgs;
 use crate::machine::{PKI, STORE_DATA};
 use crate::node::data_directory::DataDirectory;
-use crate::node::{self, Host, StoreStart, leaves, services};
+use crate::node::host::Host;
+use crate::node::{self, StoreStart, leaves, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
 use crate::suggestion::suggest;
@@ -37,7 +39,7 @@ pub struct InitArgs {
 
 /// Creates the cluster, or completes what an earlier run began.
 pub async fn run(args: InitArgs) -> Result<()> {
-    let config = args.config.as_deref().map(Config::load).transpose()?;
+    let config = args.config.as_deref().map(ConfigFile::load).transpose()?;
     let _lock = node::lock()?;
     let mut progress = Progress::new(args.host.timeout);
     progress.show("Checking this host");
@@ -48,6 +50,7 @@ pub async fn run(args: InitArgs) -> Result<()> {
                 "this host has joined a cluster or restored one: `wladm status` checks it. To create another cluster \
                  here, `wladm reset` must first delete this host's pods, keys and store data"
             );
+            let config = config.map(|file| file.beside(&host.cluster.config)).transpose()?;
             ensure!(
                 config.is_none_or(|config| config.is_source_of(&host.cluster.config)),
                 "this host has a cluster with another configuration: `wladm config apply` changes it"
@@ -81,14 +84,14 @@ pub async fn run(args: InitArgs) -> Result<()> {
 }
 
 /// Describes this host as the first control plane, and fails unless it passes the preflight checks.
-pub(super) fn plan(config: Option<Config>, args: &HostArgs, progress: &mut Progress) -> Result<Host> {
+pub(super) fn plan(config: Option<ConfigFile>, args: &HostArgs, progress: &mut Progress) -> Result<Host> {
     progress.show("Checking this host");
-    let mut config = config.unwrap_or_default();
+    let mut config = config.unwrap_or_default().beside(&args.default_config())?;
     if let Some(note) = config.adopt_proxy(&|name| std::env::var(name).ok()) {
         progress.note(&note);
     }
-    let cluster = Cluster { config, defaults: CURRENT_DEFAULTS, ..Cluster::default() };
-    let mut host = args.plan(cluster, true, None)?;
+    let cluster = ClusterRecord { config, defaults: CURRENT_DEFAULTS, ..ClusterRecord::default() };
+    let mut host = args.describe(cluster, true, None)?;
     host.cluster.control_planes = vec![host.machine.clone()];
     host.store = Some(StoreStart::new_cluster(&host.cluster.control_planes));
     args.examine(&host)?.report(progress)?;
@@ -117,7 +120,7 @@ async fn start(host: &mut Host, progress: &mut Progress) -> Result<()> {
     let keys = Keys::create(Path::new(PKI))?;
     keys.file("ca.crt")?.clone_into(&mut host.cluster.ca);
     host.save_cluster()?;
-    leaves::sign_all(host, &keys)?;
+    leaves::issue_all(host, &keys)?;
     setup::start_runtime(host, progress)?;
 
     setup::bootstrap_store(host, progress).await?;

@@ -10,17 +10,18 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::setup::{self, HostArgs};
 use crate::cluster::discovery::{self, VerifiedServer};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::token::{NodeScope, Token};
 use crate::cluster::{claims, reserved, shared_keys};
 use crate::config::Component;
 use crate::health::host_report::HostReport;
 use crate::health::verify::VerifyArgs;
 use crate::machine::PKI;
+use crate::node::host::Host;
 use crate::node::leaves::{self, KUBELET_CLIENT};
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings, Problems};
-use crate::node::{self, Host, services};
+use crate::node::{self, services};
 use crate::operation::{self, Scope};
 use crate::pki::keys::Keys;
 use crate::progress::{Progress, Timeout};
@@ -53,7 +54,7 @@ pub struct JoinArgs {
 pub(super) struct JoinGrant {
     contact: VerifiedServer,
     /// The cluster record, which may lack the registries.
-    cluster: Cluster,
+    cluster: ClusterRecord,
     keys: Option<Keys>,
 }
 
@@ -122,7 +123,7 @@ pub(super) async fn plan(
 ) -> Result<(Host, JoinGrant)> {
     let grant = progress.step("Contacting the cluster", admit(server, token, control_plane)).await?;
     progress.show("Checking this host");
-    let host = args.plan(grant.cluster.clone(), control_plane, Some(grant.contact.peer))?;
+    let host = args.describe(grant.cluster.clone(), control_plane, Some(grant.contact.peer))?;
     // A worker that came through a public address is outside the control planes' network.
     let mut dialling = host.clone();
     if !control_plane && host.cluster.config.public_addresses.values().any(|one| *one == grant.contact.peer) {
@@ -148,7 +149,7 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<J
     let grant = match admit(&args.server, token, args.control_plane).await {
         Ok(grant) => grant,
         Err(error) => {
-            let own = async { Cluster::fetch(&host.connect().await?).await };
+            let own = async { ClusterRecord::fetch(&host.connect().await?).await };
             return match own.await {
                 Ok(cluster) if knows_ca => setup::ensure_still_member(host, &cluster).map(|()| None),
                 _ => Err(error),
@@ -172,7 +173,7 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<J
 
 async fn admit(server: &str, token: &Token, control_plane: bool) -> Result<JoinGrant> {
     let contact = discovery::contact(server, token).await?;
-    let cluster = Cluster::fetch_with_token(&contact.client).await.map_err(|error| {
+    let cluster = ClusterRecord::fetch_with_token(&contact.client).await.map_err(|error| {
         match error.downcast_ref().and_then(client::Error::code) {
             Some(401) => {
                 anyhow!("the token is wrong, expired or deleted: run `wladm token create` on a control plane")
@@ -233,7 +234,7 @@ async fn start(
     match grant {
         Some(JoinGrant { keys: Some(keys), .. }) => {
             keys.write(Path::new(PKI))?;
-            leaves::sign_all(host, &keys)?;
+            leaves::issue_all(host, &keys)?;
         }
         Some(JoinGrant { contact, .. }) => {
             files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
@@ -242,7 +243,7 @@ async fn start(
             for leaf in
                 leaves::required_by(host).iter().filter(|leaf| is_locked_out && leaf.name == KUBELET_CLIENT)
             {
-                leaves::discard_proxy_key(host)?;
+                leaves::remove_proxy_key(host)?;
                 progress
                     .step("Waiting for the node's certificate", leaf.request(host, &contact.client))
                     .await?;
@@ -256,7 +257,7 @@ async fn start(
         if host.machine.control_plane { Some(operation::lock(Scope::Cluster, timeout).await?) } else { None };
 
     // The host's own credentials also read the registries.
-    let fetch = async || Cluster::fetch(&host.connect().await?).await;
+    let fetch = async || ClusterRecord::fetch(&host.connect().await?).await;
     host.cluster = progress.until("Reading the cluster's configuration", fetch).await?;
     host.save_cluster()?;
     setup::start_runtime(host, progress)?;
@@ -267,7 +268,7 @@ async fn start(
         // The ingress proxy's certificate may have been revoked with the node's.
         for leaf in leaves::required_by(host)
             .iter()
-            .filter(|leaf| !leaf.exists(host) || leaf.name == leaves::INGRESS_PROXY_CLIENT)
+            .filter(|leaf| !leaf.is_current(host) || leaf.name == leaves::INGRESS_PROXY_CLIENT)
         {
             let text = format!("Waiting for the certificate {}", leaf.name);
             progress.step(&text, leaf.request_with_proof(host, &client)).await?;
@@ -295,9 +296,9 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
         }
         let mut joined = host.cluster.clone();
         joined.control_planes.push(own.clone());
-        crate::agent::certs::ensure_reservable(&host.connect().await?, &host.cluster, &joined).await?;
+        crate::agent::certs::check_reservable(&host.connect().await?, &host.cluster, &joined).await?;
         // Recorded before it is a member, so that `wladm node remove` finds it whenever this command dies.
-        let add = |cluster: &mut Cluster| {
+        let add = |cluster: &mut ClusterRecord| {
             if cluster.store_members().all(|one| *one != own) {
                 let is_free = cluster.store_members().all(|one| one.name != own.name);
                 ensure!(is_free, "another control plane named {} has joined meanwhile", own.name);
@@ -307,20 +308,20 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
             }
             Ok(())
         };
-        host.cluster = Cluster::update(&host.connect().await?, add).await?;
+        host.cluster = ClusterRecord::update(&host.connect().await?, add).await?;
         // Rotations wait for this host only now that it is in the record, so the grant's keys may be stale.
         let keys = shared_keys::fetch(&host.connect().await?, &host.keys()?.sealing_keys()).await.context(
             "cannot read the cluster's keys. If the sealing key was rotated, run `wladm reset` and join with a new token",
         )?;
         if keys.write(Path::new(PKI))? {
-            leaves::sign_all(host, &keys)?;
+            leaves::issue_all(host, &keys)?;
         }
-        let add = async || Store::open(host, Some(&own.name)).await?.add_learner(&own).await;
+        let add = async || Store::connect(host, Some(&own.name)).await?.add_learner(&own).await;
         host.store = Some(progress.until("Adding a learner to the store", add).await?);
         host.save()?;
     }
     host.supervisor.start(&[services::component(host, Component::Store)])?;
-    let promote = async || Store::open(host, None).await?.promote(&own).await;
+    let promote = async || Store::connect(host, None).await?.promote(&own).await;
     progress.until("Waiting for the learner to catch up", promote).await?;
     if host.settings.witness {
         return Ok(());

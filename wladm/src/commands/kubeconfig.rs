@@ -7,8 +7,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use nix::unistd::User;
 
+pub use crate::compat::host::issue;
 use crate::machine::LOCAL_API;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::supervisor::Supervisor;
 use crate::pki::keys::CLUSTER_CA;
 use crate::pki::{Subject, rsa};
@@ -39,12 +40,12 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     ensure!(args.server.as_ref().is_none_or(is_url), "--server must be an https:// URL");
     let host = Host::open_control_plane()?;
     let server = args.server.clone().unwrap_or_else(|| host.cluster.server_for_users(&host.machine));
-    print!("{}", issue(&host, &Subject::user(&args.user, args.group.as_deref()), &server, args.ttl)?);
+    print!("{}", generate(&host, &Subject::user(&args.user, args.group.as_deref()), &server, args.ttl)?);
     Ok(())
 }
 
 /// A kubeconfig with a new RSA key and certificate for `user`, signed on the control plane `host`.
-pub fn issue(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
+pub(crate) fn generate(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
     let keys = host.keys()?;
     let identity = keys.ca(CLUSTER_CA)?.issue_for(user, &rsa::new_key()?, lifetime)?;
     Ok(crate::kubeconfig::text(
@@ -83,7 +84,7 @@ fn link_to_admin(path: &Path) -> Result<()> {
 fn install_for(host: &Host, user: User) -> Result<()> {
     let config = &host.cluster.config;
     let subject = Subject::user(&user.name, Some(config.admin_group()));
-    let text = issue(host, &subject, &format!("https://{LOCAL_API}"), config.lifetime())?;
+    let text = generate(host, &subject, &format!("https://{LOCAL_API}"), config.lifetime())?;
 
     let path = user.dir.join(".kube/config");
     if HomeKubeconfig::of(user).write(&text)? {

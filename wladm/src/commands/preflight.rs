@@ -7,8 +7,9 @@ use clap::Args;
 
 use super::setup::HostArgs;
 use super::{init, join};
-use crate::config::Config;
-use crate::node::{self, Host};
+use crate::config::default_ranges::ConfigFile;
+use crate::node;
+use crate::node::host::Host;
 use crate::progress::Progress;
 use crate::suggestion::suggest;
 
@@ -49,7 +50,7 @@ pub async fn run(args: PreflightArgs) -> Result<()> {
                 args.token.is_none(),
                 "--token (or WLADM_TOKEN) is for joining: also give the address of a control plane"
             );
-            let config = args.config.as_deref().map(Config::load).transpose()?;
+            let config = args.config.as_deref().map(ConfigFile::load).transpose()?;
             (init::plan(config, &args.host, &mut progress)?, "init")
         }
     };

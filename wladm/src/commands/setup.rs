@@ -1,7 +1,7 @@
 //! What `init` and `join` share: the flags that describe a host, and the steps that start it.
 
 use std::fs::Permissions;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -9,16 +9,17 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use client::Client;
 
-use crate::cluster::record::Cluster;
-use crate::config::Component;
+use crate::cluster::record::ClusterRecord;
+use crate::config::{ClusterConfig, Component};
 use crate::machine::{Machine, STORE_DATA};
 use crate::network;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings};
 use crate::node::settings::HostSettings;
 use crate::node::supervisor::Supervisor;
-use crate::node::{Binaries, Host, StoreStart, address, data_links, release, runtime, services};
+use crate::node::{Binaries, StoreStart, address, data_links, release, runtime, services};
 use crate::progress::{Progress, Timeout};
 
 /// The error of a control plane whose data the cluster no longer needs.
@@ -46,8 +47,22 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
+    /// The defaults of a cluster that this host creates. Their IP families are those of `--address`, else IPv4 unless
+    /// the host has only IPv6.
+    pub(crate) fn default_config(&self) -> ClusterConfig {
+        if self.address.is_empty() && network::own::has_only_ipv6() {
+            return ClusterConfig::for_addresses(&[Ipv6Addr::UNSPECIFIED.into()]);
+        }
+        ClusterConfig::for_addresses(&self.address)
+    }
+
     /// Describes this host as a member of `cluster`, and changes nothing. `peer` is an address of the cluster.
-    pub fn plan(&self, cluster: Cluster, control_plane: bool, peer: Option<IpAddr>) -> Result<Host> {
+    pub(crate) fn describe(
+        &self,
+        cluster: ClusterRecord,
+        control_plane: bool,
+        peer: Option<IpAddr>,
+    ) -> Result<Host> {
         self.settings.validate(&cluster.config)?;
         let name = match &self.name {
             Some(name) => name.clone(),
@@ -57,7 +72,7 @@ impl HostArgs {
         for range in &cluster.config.service_ranges {
             let ipv4 = range.0.addr().is_ipv4();
             let given = self.address.iter().find(|address| address.is_ipv4() == ipv4).copied();
-            addresses.push(given.map_or_else(|| network::own_address(ipv4, peer), Ok)?);
+            addresses.push(given.map_or_else(|| network::own::address(ipv4, peer), Ok)?);
         }
         ensure!(
             self.address.iter().all(|given| addresses.contains(given)),
@@ -125,7 +140,7 @@ impl HostArgs {
             crate::text::comma_separated(&self.address)
         );
         // A worker may need to rejoin before it can move.
-        if let Some(problem) = address::problems(host)?.pop().filter(|_| host.machine.control_plane) {
+        if let Some(problem) = address::diagnose(host)?.pop().filter(|_| host.machine.control_plane) {
             return Err(anyhow!(problem));
         }
         self.ensure_same_setup(host)
@@ -164,7 +179,7 @@ impl HostArgs {
 
 /// Fails for a control plane that `cluster` no longer lists, as after a restore. Its store must not start: with
 /// another such member it would be a second cluster with the same keys.
-pub(crate) fn ensure_still_member(host: &Host, cluster: &Cluster) -> Result<()> {
+pub(crate) fn ensure_still_member(host: &Host, cluster: &ClusterRecord) -> Result<()> {
     ensure!(
         host.store.is_none() || cluster.store_members().any(|one| *one == host.machine),
         if address::Journal::find(host)?.is_some() { address::UNFINISHED } else { NO_LONGER_MEMBER }
@@ -225,7 +240,7 @@ pub(crate) async fn start_services(host: &Host, progress: &mut Progress) -> Resu
         progress.note(&note);
     }
     services::dropped_flags(host).for_each(|warning| progress.note(&warning));
-    let wanted = services::all(host);
+    let wanted = services::desired(host);
     host.supervisor.start_in_background(wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))
 }
@@ -262,17 +277,17 @@ mod tests {
     #[test]
     fn a_control_plane_that_the_cluster_has_dropped_may_not_start_its_store() {
         let mut host = Host::example(Path::new("/"));
-        let listed = Cluster { control_planes: vec![host.machine.clone()], ..Cluster::default() };
+        let listed = ClusterRecord { control_planes: vec![host.machine.clone()], ..ClusterRecord::default() };
         host.store = Some(StoreStart::new_cluster(&listed.control_planes));
         ensure_still_member(&host, &listed).unwrap();
         assert!(
-            ensure_still_member(&host, &Cluster::default())
+            ensure_still_member(&host, &ClusterRecord::default())
                 .unwrap_err()
                 .to_string()
                 .contains("reset --force")
         );
         // It has yet to join.
         host.store = None;
-        ensure_still_member(&host, &Cluster::default()).unwrap();
+        ensure_still_member(&host, &ClusterRecord::default()).unwrap();
     }
 }

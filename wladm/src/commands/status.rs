@@ -9,7 +9,8 @@ use super::model::{self, Difference, Repair, Severity, bullets, observe};
 use crate::cluster::previous_release;
 use crate::health::Outcome;
 use crate::machine::Machine;
-use crate::node::{Host, ingress, preflight, services};
+use crate::node::host::Host;
+use crate::node::{ingress, preflight, services};
 use crate::store::history::exchange;
 use crate::suggestion::{adapt, suggest};
 

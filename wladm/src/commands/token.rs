@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Secret;
 use crate::cluster::token::{self, CONTROL_PLANE_TTL, Token, TokenKind, WORKER_TTL};
 use crate::cluster::{reserved, shared_keys};
 use crate::machine::API_PORT;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// The subcommands of `wladm token`.
 #[derive(Debug, Subcommand)]

@@ -14,7 +14,7 @@ use crate::backups::volumes::copies::Directory;
 use crate::backups::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
 use crate::health::Failure;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::suggestion::adapt;
 use crate::text::age;

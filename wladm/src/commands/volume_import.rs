@@ -21,7 +21,7 @@ use crate::backups::volumes::location::report::Contents;
 use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
 use crate::backups::volumes::volume::{IMPORTING, PROVISIONER, Volume};
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

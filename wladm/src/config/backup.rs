@@ -19,7 +19,8 @@ const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_hours(1);
 /// them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Backup {
+#[non_exhaustive]
+pub struct BackupConfig {
     pub interval: Text<SignedDuration>,
     /// How many scheduled backups stay.
     pub keep: usize,
@@ -34,6 +35,9 @@ pub struct Backup {
     /// How long a backup may take to copy all volumes of one node.
     #[serde(skip_serializing_if = "is_default")]
     pub node_timeout: Option<Text<SignedDuration>>,
+    /// Whether backups may run hooks and stop pods. If unset, the ConfigMap `windlass-backup` decides.
+    #[serde(skip_serializing_if = "is_default")]
+    pub consistent_copies: Option<bool>,
 }
 
 /// The schedule of archives that include the local volumes.
@@ -80,7 +84,7 @@ pub struct S3Url {
     pub prefix: String,
 }
 
-impl Backup {
+impl BackupConfig {
     /// The time after which an agent ends any transfer.
     pub(crate) const MAX_NODE_TIMEOUT: Duration = Duration::from_hours(12);
 
@@ -238,7 +242,7 @@ impl fmt::Display for S3Url {
     }
 }
 
-impl Default for Backup {
+impl Default for BackupConfig {
     fn default() -> Self {
         Self {
             interval: Text(SignedDuration::from_hours(12)),
@@ -248,6 +252,7 @@ impl Default for Backup {
             s3: None,
             volumes: None,
             node_timeout: None,
+            consistent_copies: None,
         }
     }
 }
@@ -283,7 +288,7 @@ mod tests {
             ("nodeTimeout: -1h", "between 1s and 12h"),
             ("nodeTimeout: 13h", "between 1s and 12h"),
         ] {
-            let load = || serde_yaml::from_str::<Backup>(yaml)?.validate();
+            let load = || serde_yaml::from_str::<BackupConfig>(yaml)?.validate();
             let error = format!("{:#}", load().unwrap_err());
             assert!(error.contains(expected) && !error.contains("hunter2"), "{yaml}: {error}");
         }
@@ -291,7 +296,7 @@ mod tests {
 
     #[test]
     fn the_default_has_only_the_fields_of_earlier_releases() {
-        let yaml = serde_yaml::to_string(&Backup::default()).unwrap();
+        let yaml = serde_yaml::to_string(&BackupConfig::default()).unwrap();
         assert_eq!(yaml, "interval: 12h\nkeep: 6\ndirectory: /var/lib/windlass/backups\n");
     }
 }

@@ -6,10 +6,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{API_VERSION, Config, KIND, without_userinfo};
+use super::{API_VERSION, ClusterConfig, KIND, without_userinfo};
 
 /// Decodes the one document of `text` that is not empty.
-pub(super) fn decode(text: &str) -> Result<Config> {
+pub(super) fn decode(text: &str) -> Result<ClusterConfig> {
     decode_kind(text, KIND)
 }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use defaults::port::RESERVED;
 
-use super::{BuiltIn, Component, Config};
+use super::{BuiltIn, ClusterConfig, Component};
 
 pub(crate) const AUDIT_LOG: &str = "/var/log/windlass/audit/audit.log";
 pub(crate) const AUDIT_POLICY_FILE: &str = "/etc/windlass/audit-policy.yaml";
@@ -61,7 +61,7 @@ pub(crate) fn flags(component: Component) -> &'static [(&'static str, &'static s
     }
 }
 
-impl Config {
+impl ClusterConfig {
     /// A warning for each extra flag that may drop a protection of the hardened profile.
     ///
     /// These are no errors: an exception may be intended, and the configuration of a running cluster must still load.
@@ -186,7 +186,7 @@ mod tests {
     use crate::config::Profile;
 
     fn warnings(component: Component, flags: &str) -> String {
-        let mut config = Config::default();
+        let mut config = ClusterConfig::default();
         config.extra_flags.insert(component, flags.split(' ').map(str::to_owned).collect());
         assert!(config.hardening_warnings().is_empty());
 

@@ -3,15 +3,17 @@
 mod acme;
 mod backup;
 pub mod containerd;
+pub(crate) mod default_ranges;
 pub(crate) mod document;
 pub(crate) mod hardened;
 mod ingress;
+pub(crate) mod new_fields;
 mod proxy;
 mod registry;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,20 +23,24 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 pub use self::acme::{Acme, AcmeZone};
-pub use self::backup::{Backup, S3Config, S3Url, VolumeSchedule};
+pub use self::backup::{BackupConfig, S3Config, S3Url, VolumeSchedule};
 pub use self::containerd::ContainerdConfig;
 pub use self::ingress::{GatewayAddresses, IngressConfig, PolicyAlias};
 pub use self::proxy::HttpProxy;
 pub use self::registry::{DEFAULT_REGISTRY, Registry};
+pub use crate::compat::config::{Backup, Config};
 use crate::text::Text;
 
 const API_VERSION: &str = "wladm/v1";
 const KIND: &str = "ClusterConfig";
 
 /// What all hosts of a cluster agree on. It holds registry passwords, so it is kept as a secret.
+///
+/// A new field is not serialized while it is unset, and gets a row in `new_fields`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Config {
+#[non_exhaustive]
+pub struct ClusterConfig {
     pub api_version: String,
     pub kind: String,
     /// The cluster's name in kubeconfig files.
@@ -47,6 +53,9 @@ pub struct Config {
     /// Not serialized when it is the default, as an earlier wladm rejects the field.
     #[serde(skip_serializing_if = "is_default")]
     pub pod_network: PodNetwork,
+    /// The MTU of the pods' interfaces, if not the one that follows from the node's interface.
+    #[serde(rename = "podMTU", skip_serializing_if = "Option::is_none")]
+    pub pod_mtu: Option<u32>,
     /// The Service CIDRs: one, or one of each IP family with the primary family first.
     pub service_ranges: Vec<Text<IpNet>>,
     pub cluster_domain: String,
@@ -66,7 +75,7 @@ pub struct Config {
     pub cloud_provider: Option<CloudProvider>,
     /// An address that one healthy control plane holds.
     #[serde(rename = "virtualIP")]
-    pub virtual_ip: Option<Ipv4Addr>,
+    pub virtual_ip: Option<IpAddr>,
     /// More names and addresses for the API servers' certificates.
     #[serde(rename = "extraSANs")]
     pub extra_sans: Vec<String>,
@@ -97,7 +106,7 @@ pub struct Config {
     pub disable: BTreeSet<BuiltIn>,
     /// The lifetime of leaf certificates.
     pub certificate_lifetime: Text<SignedDuration>,
-    pub backup: Backup,
+    pub backup: BackupConfig,
 }
 
 /// A set of defaults for the components.
@@ -156,16 +165,12 @@ pub enum BuiltIn {
     Ingress,
 }
 
-impl Config {
+impl ClusterConfig {
     /// Reads and validates a file. A relative `caFile` or `schedulerConfigFile` is relative to its directory.
     ///
     /// Warns on standard error of extra flags that weaken the hardened profile.
     pub fn load(path: &Path) -> Result<Self> {
-        let directory = path.parent().unwrap_or(Path::new(""));
-        let config = Self::parse(&read_text(path)?, directory)
-            .with_context(|| format!("cannot use {}", path.display()))?;
-        config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
-        Ok(config)
+        Ok(default_ranges::ConfigFile::load(path)?.config)
     }
 
     fn parse(text: &str, directory: &Path) -> Result<Self> {
@@ -201,7 +206,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Serializes the configuration as YAML that [`Config::load`] reads.
+    /// Serializes the configuration as YAML that [`ClusterConfig::load`] reads.
     pub fn to_yaml(&self) -> Result<String> {
         Ok(serde_yaml::to_string(self)?)
     }
@@ -232,7 +237,7 @@ impl Config {
 
     /// The group of the administrators' certificates.
     pub fn admin_group(&self) -> &'static str {
-        if self.is_hardened() { "windlass:cluster-admins" } else { "system:masters" }
+        self.profile.admin_group()
     }
 
     /// Whether a built-in is on.
@@ -271,9 +276,7 @@ impl Config {
 
     /// The value of a component's extra flag `--name`; empty if it is given without one.
     pub fn extra_flag(&self, component: Component, name: &str) -> Option<&str> {
-        let flags =
-            self.extra_flags.get(&component)?.iter().map(|flag| flag.split_once('=').unwrap_or((flag, "")));
-        flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
+        flag_value(self.extra_flags.get(&component)?, name)
     }
 
     /// The kubelet's `--root-dir`. For a service, a relative path starts at `/`.
@@ -316,6 +319,18 @@ impl Config {
     }
 }
 
+impl Profile {
+    pub(crate) fn admin_group(self) -> &'static str {
+        if self == Self::Hardened { "windlass:cluster-admins" } else { "system:masters" }
+    }
+}
+
+/// The value of the last `--name` among `flags`; empty if it is given without one.
+pub(crate) fn flag_value<'a>(flags: &'a [String], name: &str) -> Option<&'a str> {
+    let flags = flags.iter().map(|flag| flag.split_once('=').unwrap_or((flag, "")));
+    flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
+}
+
 /// Reads a file that a user wrote, in any encoding that wlctl takes for manifests.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
     let is_pem = ["-----BEGIN", "LS0tLS1CRUdJT"].iter().any(|start| path.to_string_lossy().contains(start));
@@ -329,7 +344,7 @@ fn without_userinfo(text: &str) -> String {
     text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("***@{host}"))
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -343,17 +358,17 @@ fn only_document(text: &str) -> Result<serde_json::Value> {
     Ok(documents.remove(0))
 }
 
-impl Default for Config {
+impl Default for ClusterConfig {
     fn default() -> Self {
-        let range = |address: [u8; 4]| vec![Text(IpNet::new_assert(address.into(), 16))];
         Self {
             api_version: API_VERSION.to_owned(),
             kind: KIND.to_owned(),
             name: "windlass".to_owned(),
             profile: Profile::Default,
-            pod_ranges: range([10, 244, 0, 0]),
+            pod_ranges: vec![Text(default_ranges::IPV4.pods)],
             pod_network: PodNetwork::Auto,
-            service_ranges: range([10, 96, 0, 0]),
+            pod_mtu: None,
+            service_ranges: vec![Text(default_ranges::IPV4.services)],
             cluster_domain: "cluster.local".to_owned(),
             load_balancer_range: None,
             node_load_balancer: None,
@@ -373,7 +388,7 @@ impl Default for Config {
             scheduler_config_file: None,
             disable: BTreeSet::new(),
             certificate_lifetime: Text(SignedDuration::from_hours(365 * 24)),
-            backup: Backup::default(),
+            backup: BackupConfig::default(),
         }
     }
 }

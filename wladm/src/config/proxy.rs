@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::{Config, is_default};
+use super::{ClusterConfig, is_default};
 
 /// The HTTP proxy for registries and other servers outside the cluster. A URL may hold a password.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl HttpProxy {
     }
 }
 
-impl Config {
+impl ClusterConfig {
     /// Takes the proxy from the environment unless the configuration has the field. Returns a note if there was one.
     pub(crate) fn adopt_proxy(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Option<String> {
         if self.proxy.is_some() || self.container_runtime_endpoint.is_some() {

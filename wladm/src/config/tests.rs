@@ -3,8 +3,8 @@
 use super::*;
 use crate::files;
 
-fn parse(fields: &str) -> Result<Config> {
-    Config::parse(&format!("apiVersion: wladm/v1\nkind: ClusterConfig\n{fields}"), Path::new(""))
+fn parse(fields: &str) -> Result<ClusterConfig> {
+    ClusterConfig::parse(&format!("apiVersion: wladm/v1\nkind: ClusterConfig\n{fields}"), Path::new(""))
 }
 
 #[test]
@@ -14,11 +14,11 @@ fn the_documented_example_loads_and_survives_a_round_trip() {
     let directory = tempfile::tempdir().unwrap();
     let ca = crate::pki::Ca::create("registry").unwrap().public;
     files::write_public(&directory.path().join("registry-ca.crt"), &ca).unwrap();
-    let config = Config::parse(example, directory.path()).unwrap();
+    let config = ClusterConfig::parse(example, directory.path()).unwrap();
     assert_eq!(config.registries["registry.example.com"].ca, Some(ca));
-    assert_eq!(Config::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
+    assert_eq!(ClusterConfig::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
     let windows = format!("\u{feff}{}", example.replace('\n', "\r\n"));
-    assert_eq!(Config::parse(&windows, directory.path()).unwrap(), config);
+    assert_eq!(ClusterConfig::parse(&windows, directory.path()).unwrap(), config);
 }
 
 #[test]
@@ -26,14 +26,14 @@ fn the_schedulers_file_becomes_part_of_the_configuration() {
     let directory = tempfile::tempdir().unwrap();
     let load = |text: &str| {
         files::write_public(&directory.path().join("s.yaml"), text).unwrap();
-        Config::parse(
+        ClusterConfig::parse(
             "apiVersion: wladm/v1\nkind: ClusterConfig\nschedulerConfigFile: s.yaml",
             directory.path(),
         )
     };
     let config = load("\u{feff}parallelism: 4\r\n").unwrap();
     assert_eq!(config, parse("schedulerConfig: {parallelism: 4}").unwrap());
-    assert_eq!(Config::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
+    assert_eq!(ClusterConfig::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
     for text in ["", "a: 1\na: 2", "a: 1\n---\nb: 2"] {
         assert!(format!("{:#}", load(text).unwrap_err()).starts_with("schedulerConfigFile"), "{text}");
     }
@@ -42,7 +42,7 @@ fn the_schedulers_file_becomes_part_of_the_configuration() {
 #[test]
 fn service_addresses_count_from_the_network_in_both_families() {
     let addresses =
-        |config: Config| [config.api_service_address(), config.dns_address()].map(|a| a.to_string());
+        |config: ClusterConfig| [config.api_service_address(), config.dns_address()].map(|a| a.to_string());
     assert_eq!(addresses(parse("").unwrap()), ["10.96.0.1", "10.96.0.10"]);
     let six = parse("podRanges: ['fd00:1::/56']\nserviceRanges: ['fd00:2::/112']").unwrap();
     assert_eq!(addresses(six), ["fd00:2::1", "fd00:2::a"]);
@@ -65,6 +65,13 @@ fn a_mistake_is_named() {
         ("podRanges: [10.1.0.0/16, 'fd00::/56']", "same IP families"),
         ("serviceRanges: [10.1.0.0/30]", "too small"),
         ("virtualIP: 10.244.0.9", "virtualIP"),
+        ("virtualIP: 'fe80::10'", "not a global or unique local"),
+        ("virtualIP: '::ffff:192.0.2.10'", "not a global or unique local"),
+        ("podMTU: 500", "between 576 and 65535"),
+        ("podMTU: 1200\npodRanges: ['fd00:1::/56']\nserviceRanges: ['fd00:2::/112']", "between 1280"),
+        ("podMTU: 1400\ndisable: [pod-network]", "podMTU has no effect"),
+        ("podMTU: 1400\nextraFlags: {proxy: [--pod-mtu=1300]}", "not both"),
+        ("backup: {consistentCopies: maybe}", "backup.consistentCopies"),
         ("extraSANs: ['https://a']", "extraSANs"),
         ("disable: [traefik]", "unknown variant `traefik`"),
         ("extraFlags: {kubelet: [max-pods=3]}", "--name=value"),
@@ -128,7 +135,7 @@ fn a_mistake_is_named() {
         assert!(error.contains(expected), "{fields}: {error}");
     }
     let newer =
-        Config::parse("apiVersion: wladm/v2\nkind: ClusterConfig\nnew: 1", Path::new("")).unwrap_err();
+        ClusterConfig::parse("apiVersion: wladm/v2\nkind: ClusterConfig\nnew: 1", Path::new("")).unwrap_err();
     assert!(newer.to_string().contains("this wladm reads `apiVersion: wladm/v1`"), "{newer}");
 }
 
@@ -136,13 +143,13 @@ fn a_mistake_is_named() {
 fn only_a_hardened_cluster_stores_its_profile_and_a_running_one_may_change_it() {
     let (usual, hardened) = (parse("profile: default").unwrap(), parse("profile: hardened").unwrap());
     assert!(!usual.to_yaml().unwrap().contains("profile"), "an earlier wladm would reject the field");
-    assert!(Config::parse(&hardened.to_yaml().unwrap(), Path::new("")).unwrap().is_hardened());
+    assert!(ClusterConfig::parse(&hardened.to_yaml().unwrap(), Path::new("")).unwrap().is_hardened());
     hardened.validate_change(&usual).and(usual.validate_change(&hardened)).unwrap();
 }
 
 #[test]
 fn ranges_and_encryption_are_fixed_once_a_cluster_runs() {
-    let running = Config::default();
+    let running = ClusterConfig::default();
     parse("extraSANs: [api.example.com]\ndisable: [dns]\npodNetwork: wireguard")
         .unwrap()
         .validate_change(&running)
@@ -157,7 +164,7 @@ fn a_file_is_read_as_a_manifest_would_be() {
     let directory = tempfile::tempdir().unwrap();
     let load = |bytes: &[u8]| {
         files::write_public(&directory.path().join("c.yaml"), bytes).unwrap();
-        Config::load(&directory.path().join("c.yaml"))
+        ClusterConfig::load(&directory.path().join("c.yaml"))
     };
     let text = "apiVersion: wladm/v1\nkind: ClusterConfig\ntaintControlPlanes: true\n";
     for bytes in [
@@ -165,7 +172,10 @@ fn a_file_is_read_as_a_manifest_would_be() {
         format!("# a\n---\n{text}---\n").into_bytes(),
         text.replace("true", "yes\nbackup: null").into_bytes(),
     ] {
-        assert_eq!(load(&bytes).unwrap(), Config { taint_control_planes: true, ..Config::default() });
+        assert_eq!(
+            load(&bytes).unwrap(),
+            ClusterConfig { taint_control_planes: true, ..ClusterConfig::default() }
+        );
     }
     let fenced = load(format!("```yaml\n{text}```\n").as_bytes()).unwrap_err();
     assert!(format!("{fenced:#}").ends_with("(remove the Markdown fence)"), "{fenced:#}");
@@ -196,7 +206,7 @@ fn a_hosts_name_wins_over_prefixes_and_those_over_the_common_section() {
             gpu-1: {snapshotter: d}, 'gpu-1*': {snapshotter: c}, 'gpu-*': {snapshotter: b, settings: 'temp = \"t\"'}}}",
     )
     .unwrap();
-    assert_eq!(Config::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
+    assert_eq!(ClusterConfig::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
     let hosts = ["cp1", "gpu-2", "gpu-10", "gpu-1"].map(|name| config.containerd.for_host(name));
     assert_eq!(hosts.each_ref().map(|one| one.snapshotter.as_deref().unwrap()), ["a", "b", "c", "d"]);
     assert_eq!(hosts[3].cdi, Some(true));
@@ -210,16 +220,16 @@ fn init_takes_the_proxy_of_its_environment_unless_the_file_decides() {
         "NO_PROXY" => Some("a.test, 10.0.0.0/8".to_owned()),
         _ => None,
     };
-    let mut config = Config::default();
+    let mut config = ClusterConfig::default();
     assert!(!config.adopt_proxy(&environment).unwrap().contains("hunter2"));
     let expected = "proxy: {https: 'http://u:hunter2@proxy.test:3128', noProxy: [a.test, 10.0.0.0/8]}";
     assert_eq!(config, parse(expected).unwrap());
-    assert!(Config::default().is_source_of(&config));
+    assert!(ClusterConfig::default().is_source_of(&config));
     let mut direct = parse("proxy: {}").unwrap();
     assert_eq!(direct.adopt_proxy(&environment), None);
     assert!(!direct.is_source_of(&config));
     config.remove_secrets();
-    assert_eq!(config, Config::default());
+    assert_eq!(config, ClusterConfig::default());
 }
 
 #[test]

@@ -7,17 +7,24 @@ use ipnet::IpNet;
 use jiff::SignedDuration;
 use serde_json::json;
 
-use super::{BuiltIn, Component, Config, PodNetwork, without_userinfo};
+use super::{BuiltIn, ClusterConfig, Component, PodNetwork, without_userinfo};
 use crate::network::{is_dns_name, overlap};
 use crate::text::Text;
 
-impl Config {
+/// What every IPv4 host must accept (RFC 791).
+const MIN_IPV4_MTU: u32 = 576;
+/// What every IPv6 link must carry (RFC 8200). Below it, the kernel turns IPv6 off.
+const MIN_IPV6_MTU: u32 = 1280;
+const MAX_MTU: u32 = 65_535;
+
+impl ClusterConfig {
     /// Validates the configuration. The error names the first invalid field.
     pub(crate) fn validate(&self) -> Result<()> {
         ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
         ensure!(is_dns_name(&self.cluster_domain), "clusterDomain is not a lower-case DNS name");
         self.validate_ranges()?;
         self.validate_pod_network()?;
+        self.validate_pod_mtu()?;
         self.validate_scheduler_config()?;
         ensure!(
             self.cloud_provider.is_none() || self.load_balancer_range.is_none(),
@@ -153,6 +160,23 @@ impl Config {
         Ok(())
     }
 
+    fn validate_pod_mtu(&self) -> Result<()> {
+        let Some(mtu) = self.pod_mtu else { return Ok(()) };
+        ensure!(
+            self.has_pod_network(),
+            "podMTU has no effect while the pod network or the proxy is disabled"
+        );
+        ensure!(
+            self.extra_flag(Component::Proxy, "pod-mtu").is_none(),
+            "give podMTU or the proxy's --pod-mtu, not both"
+        );
+
+        let has_ipv6 = self.pod_ranges.iter().any(|range| range.0.addr().is_ipv6());
+        let least = if has_ipv6 { MIN_IPV6_MTU } else { MIN_IPV4_MTU };
+        ensure!((least..=MAX_MTU).contains(&mtu), "podMTU must be between {least} and {MAX_MTU}");
+        Ok(())
+    }
+
     /// Checks the fields that concern wladm. The scheduler itself checks the rest, in the preflight.
     fn validate_scheduler_config(&self) -> Result<()> {
         let Some(config) = &self.scheduler_config else { return Ok(()) };
@@ -206,7 +230,13 @@ impl Config {
         for (Text(pods), Text(services)) in self.pod_ranges.iter().zip(&self.service_ranges) {
             ensure!(!overlap(pods, services), "podRanges {pods} overlaps serviceRanges {services}");
         }
-        if let Some(address) = self.virtual_ip.map(IpAddr::V4) {
+        if let Some(address) = self.virtual_ip {
+            let is_special = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()
+                || v6.is_multicast()
+                || v6.is_loopback()
+                || v6.is_unspecified()
+                || v6.to_ipv4_mapped().is_some());
+            ensure!(!is_special, "virtualIP {address} is not a global or unique local address");
             let is_free = !self.ranges().any(|range| range.contains(&address));
             ensure!(is_free, "virtualIP {address} is in podRanges or serviceRanges");
         }

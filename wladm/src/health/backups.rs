@@ -5,9 +5,9 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::config::BuiltIn;
-use crate::node::Host;
+use crate::node::host::Host;
 
 const MAX_MESSAGE_CHARS: usize = 1024;
 
@@ -30,14 +30,14 @@ impl Series {
     }
 
     /// Whether the configuration has `node` write this series, at least as a standby.
-    pub(crate) fn is_written_by(self, cluster: &Cluster, node: &str) -> bool {
+    pub(crate) fn is_written_by(self, cluster: &ClusterRecord, node: &str) -> bool {
         cluster.config.has(BuiltIn::Backups)
             && cluster.control_planes.iter().any(|one| one.name == node)
             && (self == Self::State || cluster.config.backup.volumes.is_some())
     }
 
     /// The control planes for which `node` is a standby: it writes this series only if none of them covers it.
-    pub(crate) fn predecessors<'a>(self, cluster: &'a Cluster, node: &str) -> Vec<&'a str> {
+    pub(crate) fn predecessors<'a>(self, cluster: &'a ClusterRecord, node: &str) -> Vec<&'a str> {
         let names = cluster.control_planes.iter().map(|one| one.name.as_str());
         names.take_while(|name| self == Self::Volumes && *name != node).collect()
     }
@@ -99,7 +99,7 @@ pub(crate) fn problems(host: &Host, nodes: &[Node], now: Timestamp) -> Vec<Strin
 }
 
 /// Says why expired archives of `node` stay in the bucket, which may be protected so on purpose.
-pub(crate) fn retention_notes(cluster: &Cluster, node: &Node) -> Vec<String> {
+pub(crate) fn retention_notes(cluster: &ClusterRecord, node: &Node) -> Vec<String> {
     let note = |series: Series| {
         let report: Report =
             serde_json::from_str(node.metadata.annotations.as_ref()?.get(&annotation(series))?).ok()?;

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::round::bounded;
 use crate::cluster::witness;
-use crate::node::Host;
+use crate::node::host::Host;
 
 const ANNOTATION: &str = "windlass.dev/host";
 const MAX_BYTES: usize = 256;

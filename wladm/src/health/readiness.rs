@@ -3,7 +3,8 @@
 use anyhow::Result;
 use futures_util::future::join_all;
 
-use crate::node::{Host, Service, probe};
+use crate::node::host::Host;
+use crate::node::{Service, probe};
 
 /// A cause and where to read more, for each of `services` that is not ready.
 pub(crate) async fn problems(host: &Host, services: &[Service]) -> Vec<String> {

@@ -17,9 +17,9 @@ use super::peers::{self, Sampler};
 use super::stand_ins::StandIns;
 use super::{Check, Failure, Outcome, Report, readiness};
 use crate::cluster::{self, NAMESPACE};
-use crate::config::{BuiltIn, Component, Config};
+use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::network::firewall::{Firewall, Hook};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::plugins::{Plugins, TrialFailure};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,7 +157,7 @@ async fn store(client: &Client, host: &Host) -> Outcome {
 }
 
 /// Why no network check runs. Another plugin's pods take a path that the endpoints would not.
-fn skipped(config: &Config) -> Option<&'static str> {
+fn skipped(config: &ClusterConfig) -> Option<&'static str> {
     if !config.has(BuiltIn::Proxy) {
         Some("the built-in proxy is disabled")
     } else if !config.has_pod_network() {

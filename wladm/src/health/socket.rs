@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use super::Report;
 use crate::files;
-use crate::node::{Host, help_lacks};
+use crate::node::help_lacks;
+use crate::node::host::Host;
 
 const DIRECTORY: &str = "/run/windlass/health";
 const SOCKET: &str = "/run/windlass/health/agent.sock";

@@ -15,13 +15,13 @@ use tracing::{Instrument, info};
 use super::causes::{Path, Symptom};
 use super::peers::Peer;
 use super::{Failure, Outcome};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::command::run_line;
-use crate::config::{BuiltIn, Component, Config};
+use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::machine::API_PORT;
 use crate::network::endpoint::Endpoint;
 use crate::network::probes;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::nat::{self, Nat};
 
 /// Where the last address of each pod range accepts connections. Agents of all releases must agree on both.
@@ -66,7 +66,7 @@ impl StandIns {
         Ok(Self { ranges, first: first.into(), last: last.into(), _responders: responders })
     }
 
-    pub(super) async fn pod_network(&self, peers: &[Peer], cluster: &Cluster) -> Observation {
+    pub(super) async fn pod_network(&self, peers: &[Peer], cluster: &ClusterRecord) -> Observation {
         for address in self.last.addresses() {
             let connected = probes::connect(Some(&self.first), (*address, RESPONDER_PORT).into()).await;
             connected.map_err(|_| (Symptom::Forwarding, address.is_ipv4()))?;
@@ -105,7 +105,7 @@ impl StandIns {
         Err((Symptom::Peers { names, is_partial, path }, target.is_ipv4()))
     }
 
-    async fn reach(&self, peer: &Peer, cluster: &Cluster) -> Reach {
+    async fn reach(&self, peer: &Peer, cluster: &ClusterRecord) -> Reach {
         for range in &peer.ranges {
             let target = range.broadcast();
             let has_family = self.last.addresses().iter().any(|own| own.is_ipv4() == target.is_ipv4());
@@ -125,7 +125,7 @@ impl StandIns {
         Reach::Reached
     }
 
-    pub(super) async fn service(&self, config: &Config) -> Observation {
+    pub(super) async fn service(&self, config: &ClusterConfig) -> Observation {
         let address = config.api_service_address();
         let target = SocketAddr::new(address, 443);
         let connected = probes::connect(Some(&self.last), target).await;
@@ -133,7 +133,7 @@ impl StandIns {
         Ok(Outcome::Passed(format!("connected to {target}")))
     }
 
-    pub(super) async fn dns(&self, config: &Config) -> Observation {
+    pub(super) async fn dns(&self, config: &ClusterConfig) -> Observation {
         let is_moved = ["cluster-dns", "cluster-domain", "config"]
             .iter()
             .any(|flag| config.extra_flag(Component::Proxy, flag).is_some());
@@ -156,7 +156,7 @@ impl StandIns {
 
 /// Blames NAT if a worker without WireGuard misses a peer, reaches no control plane's pods, and is seen behind NAT.
 /// The other nodes then leave it out of their checks, as one that reports a fault of its own.
-async fn behind_nat(peers: &[Peer], results: &[Reach], cluster: &Cluster) -> Option<Failure> {
+async fn behind_nat(peers: &[Peer], results: &[Reach], cluster: &ClusterRecord) -> Option<Failure> {
     let reached = peers.iter().zip(results).filter(|(_, result)| matches!(result, Reach::Reached));
     let reached = Vec::from_iter(reached.map(|(peer, _)| &peer.name));
     let has_control_plane = cluster.control_planes.iter().any(|machine| reached.contains(&&machine.name));
@@ -170,7 +170,7 @@ async fn behind_nat(peers: &[Peer], results: &[Reach], cluster: &Cluster) -> Opt
     Some(Failure::new("BehindNAT", cause, nat::remedy()))
 }
 
-fn may_be_behind_nat(node: &str, cluster: &Cluster) -> bool {
+fn may_be_behind_nat(node: &str, cluster: &ClusterRecord) -> bool {
     cluster.config.has_wireguard() && cluster.control_planes.iter().all(|one| one.name != node)
 }
 

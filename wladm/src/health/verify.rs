@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::causes::SOME_PEERS_UNREACHABLE;
 use super::{Outcome, Report, readiness, socket};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 /// How long a check may fail once the components are ready, while the proxies of all nodes learn of this one.

@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 
-use super::Host;
+use super::host::Host;
 use super::services::Flags;
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
 use crate::files;
 
 /// The controller manager reloads it when it changes.
 const CA_FILE: &str = "/etc/windlass/acme-ca.crt";
 
-pub(super) fn flags(config: &Config) -> Flags {
+pub(super) fn flags(config: &ClusterConfig) -> Flags {
     let Some(acme) = &config.acme else { return Vec::new() };
     let list = |items: &[String]| (!items.is_empty()).then(|| items.join(","));
     let has_zones =
@@ -31,7 +31,7 @@ pub(super) fn flags(config: &Config) -> Flags {
 }
 
 /// The value of `--acme-zones`, if there are any.
-pub(super) fn zones(config: &Config) -> Option<String> {
+pub(super) fn zones(config: &ClusterConfig) -> Option<String> {
     let zones = &config.acme.as_ref()?.zones;
     (!zones.is_empty()).then(|| serde_json::json!(zones).to_string())
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use client::Client;
 
-use super::{Binaries, Host, leaves};
+use super::host::Host;
+use super::{Binaries, leaves};
 use crate::cluster::connect::first_ready;
 use crate::cluster::{self, previous_release};
 use crate::config::{BuiltIn, Component};
@@ -19,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Host {
     /// A client with this host's credentials, for the first API server that is ready.
-    pub async fn connect(&self) -> Result<Client> {
+    pub(crate) async fn connect(&self) -> Result<Client> {
         let (ca, servers) = (files::read(&self.pki("ca.crt"))?, self.api_servers());
         let found = first_ready(&servers, &ca, &leaves::credentials(self)?, CONNECT_TIMEOUT).await;
         Ok(found.context("no API server is ready; `wladm status` on the control planes shows why")?.1)
@@ -30,7 +31,7 @@ impl Host {
         if self.settings.witness {
             return super::members::Store::through(self, &self.machine).await.map(drop);
         }
-        cluster::ensure_ready(&self.connect().await?, &self.machine, &self.cluster.config).await
+        cluster::ensure_node_ready(&self.connect().await?, &self.machine, &self.cluster.config).await
     }
 
     /// Where this host may reach a port of the control plane `machine`. Only a worker can be outside its network.
@@ -59,8 +60,8 @@ impl Host {
     }
 
     /// Applies wladm's manifests, and what this control plane needs beyond them if it runs an earlier release.
-    pub async fn apply_manifests(&self, client: &Client) -> Result<()> {
-        cluster::apply_manifests(client, &self.cluster.config).await?;
+    pub(crate) async fn apply_manifests(&self, client: &Client) -> Result<()> {
+        cluster::apply_builtins(client, &self.cluster.config).await?;
         if help_lacks(&self.wladm, &["token", "create", "--help"], "--node") {
             previous_release::grant_join(client).await?;
         }

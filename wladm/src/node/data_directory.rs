@@ -9,7 +9,8 @@ use jiff::Timestamp;
 
 use crate::config::Component;
 use crate::machine::STORE_DATA;
-use crate::node::{Host, services};
+use crate::node::host::Host;
+use crate::node::services;
 
 const ASIDE: &str = "replaced-";
 

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::host::Host;
 use super::mounts::{self, MountTable};
 use super::preflight::Problems;
-use super::{Host, selinux};
+use super::selinux;
 use crate::files::below;
 use crate::suggestion::quote;
 

@@ -10,11 +10,12 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::data_links::{self, DEFAULT, DIRECTORIES};
+use super::host::Host;
 use super::journal::JournalFile;
 use super::preflight::Directory;
 use super::settings::HostSettings;
 use super::supervisor::Supervisor;
-use super::{Host, mounts, selinux};
+use super::{mounts, selinux};
 use crate::config::Component;
 use crate::format::Format;
 use crate::{command, files};

@@ -5,8 +5,9 @@ use std::os::unix::fs::DirBuilderExt;
 
 use anyhow::{Context, Result};
 
+use super::host::Host;
 use super::services::Flags;
-use super::{Host, store_user};
+use super::store_user;
 use crate::config::{Component, hardened};
 use crate::files;
 

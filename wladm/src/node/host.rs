@@ -11,7 +11,7 @@ use super::leaves;
 use super::settings::HostSettings;
 use super::supervisor::Supervisor;
 use super::{Binaries, runtime};
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::config::ContainerdConfig;
 use crate::files::below;
 use crate::format::Format;
@@ -30,9 +30,9 @@ const CONVERGED: &str = "/etc/windlass/converged";
 const LOCK: &str = "/run/windlass/wladm.lock";
 
 /// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
-/// `cluster.json` current.
+/// `cluster.json` current. Other crates see [`crate::node::Host`], whose fields are those of release 0.4.0.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Host {
+pub(crate) struct Host {
     /// The host's name, primary address and role.
     pub machine: Machine,
     /// The host's address of the other IP family, in a dual-stack cluster.
@@ -53,7 +53,7 @@ pub struct Host {
     pub settings: HostSettings,
     /// The host's copy of the cluster record.
     #[serde(skip)]
-    pub cluster: Cluster,
+    pub cluster: ClusterRecord,
     /// `/`, or a lab node's directory as seen from outside.
     #[serde(skip)]
     pub root: PathBuf,
@@ -70,16 +70,21 @@ pub struct StoreStart {
 
 impl Host {
     /// Loads the host state below `root`, if there is any.
-    pub fn find(root: &Path) -> Result<Option<Self>> {
-        let (own, shared) = (below(root, HOST), below(root, CLUSTER));
-        let Some(host) = FORMAT.read::<Self>(&own)? else { return Ok(None) };
-        let cluster = record::FORMAT.decode(files::read(&shared)?.as_bytes(), &shared.to_string_lossy())?;
+    pub(crate) fn find(root: &Path) -> Result<Option<Self>> {
+        let Some(host) = FORMAT.read::<Self>(&below(root, HOST))? else { return Ok(None) };
+        let cluster = Self::read_cluster(root)?;
         let settings = SETTINGS_FORMAT.read(&below(root, SETTINGS))?.unwrap_or_default();
         Ok(Some(Self { cluster, settings, root: root.to_owned(), ..host }))
     }
 
+    /// Loads the copy of the cluster record below `root`.
+    pub(crate) fn read_cluster(root: &Path) -> Result<ClusterRecord> {
+        let path = below(root, CLUSTER);
+        record::FORMAT.decode(files::read(&path)?.as_bytes(), &path.to_string_lossy())
+    }
+
     /// Loads the state of this host.
-    pub fn open() -> Result<Self> {
+    pub(crate) fn open() -> Result<Self> {
         super::preflight::ensure_root()?;
         Self::find(Path::new("/"))?
             .context("this host is not part of a cluster: `wladm init` creates one, `wladm join` joins one")
@@ -114,7 +119,7 @@ impl Host {
     }
 
     /// Writes both files; `host.json` last, as it marks the host as taken.
-    pub fn save(&self) -> Result<()> {
+    pub(crate) fn save(&self) -> Result<()> {
         self.save_cluster()?;
         files::write_public(&self.path(HOST), FORMAT.encode(self)?).map(drop)
     }
@@ -154,12 +159,12 @@ impl Host {
     }
 
     /// Resolves an absolute path of the host for this process, which may be outside a lab's node.
-    pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         below(&self.root, path)
     }
 
     /// The path of a file in the host's PKI directory.
-    pub fn pki(&self, file: &str) -> PathBuf {
+    pub(crate) fn pki(&self, file: &str) -> PathBuf {
         self.path(PKI).join(file)
     }
 
@@ -169,7 +174,7 @@ impl Host {
     }
 
     /// The shared keys, which only a control plane has.
-    pub fn keys(&self) -> Result<Keys> {
+    pub(crate) fn keys(&self) -> Result<Keys> {
         Keys::read(&self.path(PKI))
     }
 
@@ -180,7 +185,7 @@ impl Host {
 
     /// Writes the kubeconfigs, the components' configuration files, the container runtime's files and the SELinux
     /// module. Returns notes for the user.
-    pub fn write_files(&self) -> Result<Vec<String>> {
+    pub(crate) fn write_files(&self) -> Result<Vec<String>> {
         let (name, server) = (&self.cluster.config.name, format!("https://{LOCAL_API}"));
         for (file, leaf) in leaves::kubeconfigs(self) {
             files::write_secret(&self.path(ETC).join(file), kubeconfig::for_leaf(name, &server, leaf))?;
@@ -227,7 +232,7 @@ pub(crate) fn lock() -> Result<File> {
 #[cfg(test)]
 impl Host {
     /// The first control plane of a cluster with the default configuration.
-    pub fn example(root: &Path) -> Self {
+    pub(crate) fn example(root: &Path) -> Self {
         let machine =
             Machine { name: "cp1".to_owned(), address: [192, 0, 2, 11].into(), control_plane: true };
         Self {
@@ -238,7 +243,7 @@ impl Host {
             store: Some(StoreStart::new_cluster(std::slice::from_ref(&machine))),
             joined: false,
             settings: HostSettings::default(),
-            cluster: Cluster { control_planes: vec![machine.clone()], ..Cluster::default() },
+            cluster: ClusterRecord { control_planes: vec![machine.clone()], ..ClusterRecord::default() },
             machine,
             root: root.to_owned(),
         }

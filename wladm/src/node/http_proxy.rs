@@ -4,8 +4,9 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::{Host, services};
-use crate::config::{Component, Config, HttpProxy};
+use super::host::Host;
+use super::services;
+use crate::config::{ClusterConfig, Component, HttpProxy};
 use crate::files;
 
 /// The `EnvironmentFile` of the units that use the proxy; absent without one.
@@ -27,7 +28,7 @@ pub fn variables(service: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// A note if this process has a proxy in its environment and the cluster has none.
-pub(crate) fn unused_variables(config: &Config) -> Option<String> {
+pub(crate) fn unused_variables(config: &ClusterConfig) -> Option<String> {
     let is_unused = config.proxy.is_none()
         && config.container_runtime_endpoint.is_none()
         && HttpProxy::from_environment(&|name| std::env::var(name).ok()).is_some();
@@ -57,7 +58,7 @@ fn environment(host: &Host) -> Option<String> {
     direct.extend(config.ranges().map(|range| range.to_string()));
     let others =
         host.cluster.control_planes.iter().map(|one| one.address).filter(|one| *one != host.machine.address);
-    let addresses = host.addresses().chain(others).chain(config.virtual_ip.map(Into::into));
+    let addresses = host.addresses().chain(others).chain(config.virtual_ip);
     direct.extend(addresses.map(|address| address.to_string()));
     direct.extend(config.extra_sans.iter().chain(&proxy.no_proxy).cloned());
     let variables =

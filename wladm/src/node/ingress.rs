@@ -8,12 +8,13 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 
 use anyhow::Result;
 
+use super::Service;
 use super::help::FlagFilter;
+use super::host::Host;
 use super::leaves::{INGRESS_CLIENT, INGRESS_PROXY_CLIENT};
 use super::services::{Flags, argument};
-use super::{Host, Service};
 use crate::cluster::generations::Feature;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::config::{BuiltIn, Component, GatewayAddresses};
 use crate::machine::LOCAL_API;
 use crate::pki::PemPair;
@@ -43,17 +44,17 @@ pub(crate) const PROXY: Identity =
     Identity { directory: "/run/windlass-ingress-proxy", user: 65522, leaf: INGRESS_PROXY_CLIENT };
 
 /// Whether traffic is served by proxies, apart from the controller.
-fn is_separated(cluster: &Cluster) -> bool {
+fn is_separated(cluster: &ClusterRecord) -> bool {
     cluster.defaults_to(Feature::SeparateIngress) || cluster.config.ingress.is_some()
 }
 
 /// The nodes that the configuration names, if it names any.
-pub(crate) fn chosen_nodes(cluster: &Cluster) -> Option<&BTreeSet<String>> {
+pub(crate) fn chosen_nodes(cluster: &ClusterRecord) -> Option<&BTreeSet<String>> {
     cluster.config.ingress.as_ref().map(|ingress| &ingress.nodes).filter(|nodes| !nodes.is_empty())
 }
 
 /// The nodes that run a proxy.
-pub(crate) fn proxy_nodes(cluster: &Cluster) -> BTreeSet<String> {
+pub(crate) fn proxy_nodes(cluster: &ClusterRecord) -> BTreeSet<String> {
     let control_planes =
         cluster.control_planes.iter().filter(|_| is_separated(cluster)).map(|one| one.name.clone());
     chosen_nodes(cluster).cloned().unwrap_or_else(|| control_planes.collect())
@@ -87,19 +88,19 @@ pub(super) fn policy_user(host: &Host) -> Option<u32> {
 }
 
 /// The Secret of the default certificate as `NAMESPACE/NAME`, whether it exists or not.
-pub(crate) fn default_certificate(cluster: &Cluster) -> &str {
+pub(crate) fn default_certificate(cluster: &ClusterRecord) -> &str {
     cluster
         .config
         .extra_flag(Component::Ingress, "default-ssl-certificate")
         .unwrap_or(ACME_DEFAULT_CERTIFICATE)
 }
 
-pub(crate) fn has_load_balancer(cluster: &Cluster) -> bool {
+pub(crate) fn has_load_balancer(cluster: &ClusterRecord) -> bool {
     cluster.config.has_load_balancer_range() && cluster.config.has(BuiltIn::Proxy)
 }
 
 /// The host ports behind the Gateways' Services, if each Gateway has one.
-pub(super) fn target_ports(cluster: &Cluster) -> Option<&str> {
+pub(super) fn target_ports(cluster: &ClusterRecord) -> Option<&str> {
     let is_dedicated = match cluster.config.ingress.as_ref().and_then(|ingress| ingress.gateway_addresses) {
         Some(addresses) => addresses == GatewayAddresses::Dedicated,
         None => cluster.defaults_to(Feature::GatewayAddresses) && has_load_balancer(cluster),
@@ -117,7 +118,7 @@ pub(crate) fn missing_binary(host: &Host) -> Option<String> {
 }
 
 /// Returns a note for the user if chosen nodes are not among those that have `joined`.
-pub(crate) fn missing_nodes(cluster: &Cluster, joined: impl Fn(&str) -> bool) -> Option<String> {
+pub(crate) fn missing_nodes(cluster: &ClusterRecord, joined: impl Fn(&str) -> bool) -> Option<String> {
     let missing = comma_separated(chosen_nodes(cluster)?.iter().filter(|name| !joined(name)));
     (!missing.is_empty()).then(|| format!("ingress.nodes names {missing}, but no such node has joined"))
 }
@@ -275,7 +276,8 @@ mod tests {
                     .filter(|(name, _)| matches!(*name, "--run-as-user" | "--role" | "--gateway-addresses"));
                 Vec::from_iter(shown.map(|(_, value)| value)).join(" ")
             };
-            let all = services::all(&host).into_iter().filter(|service| service.name.starts_with("ingress"));
+            let all =
+                services::desired(&host).into_iter().filter(|service| service.name.starts_with("ingress"));
             assert_eq!(Vec::from_iter(all.map(describe)).join("; "), expected, "{defaults} {section}");
         }
     }
@@ -301,7 +303,7 @@ mod tests {
     fn a_renewal_reaches_the_kubeconfig_but_does_not_create_it() {
         let root = tempfile::tempdir().unwrap();
         let host = Host::example(root.path());
-        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
         crate::agent::certs::repair(&host).unwrap();
         assert!(!CONTROLLER.is_active(&host));
         if !nix::unistd::geteuid().is_root() {

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::Host;
+use super::host::Host;
 use crate::files;
 use crate::format::Format;
 

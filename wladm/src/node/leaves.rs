@@ -8,8 +8,9 @@ use client::Credentials;
 use jiff::Timestamp;
 use rcgen::KeyPair;
 
-use super::Host;
+use super::host::Host;
 use crate::cluster::csr::{self, Signer};
+pub use crate::compat::host::{discard_proxy_key, sign_all};
 use crate::files;
 use crate::pki::certificate::Certificate;
 use crate::pki::keys::{CLUSTER_CA, FRONT_PROXY_CA, Keys, STORE_CA, digest};
@@ -133,7 +134,7 @@ pub(crate) fn kubeconfigs(host: &Host) -> Vec<(&'static str, &'static str)> {
 }
 
 /// Signs all leaves of `host` anew.
-pub fn sign_all(host: &Host, keys: &Keys) -> Result<()> {
+pub(crate) fn issue_all(host: &Host, keys: &Keys) -> Result<()> {
     required_by(host).iter().try_for_each(|leaf| leaf.sign(host, keys))
 }
 
@@ -144,7 +145,7 @@ pub(crate) fn identity(host: &Host, leaf: &str) -> Result<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Makes a readmitted worker request its proxy's certificate for a new key: the old one may be revoked with the node.
-pub fn discard_proxy_key(host: &Host) -> Result<()> {
+pub(crate) fn remove_proxy_key(host: &Host) -> Result<()> {
     files::remove(&host.pki(&format!("{PROXY_CLIENT}.key"))).map(drop)
 }
 
@@ -156,12 +157,12 @@ pub(crate) fn bundle(host: &Host, ca: &str) -> Result<Vec<Certificate>> {
 
 impl Leaf {
     /// Whether `host` has a certificate for this leaf that needs no renewal.
-    pub fn exists(&self, host: &Host) -> bool {
+    pub(crate) fn is_current(&self, host: &Host) -> bool {
         self.renewal_reason(host, Timestamp::now()).is_ok_and(|renewal_reason| renewal_reason.is_none())
     }
 
     /// Reads the leaf's certificate chain. Fails unless the key is there and matches.
-    pub fn read(&self, host: &Host) -> Result<Vec<Certificate>> {
+    pub(crate) fn chain(&self, host: &Host) -> Result<Vec<Certificate>> {
         let path = self.path(host, "crt");
         let chain = Certificate::parse_all(&files::read(&path)?)
             .with_context(|| format!("cannot use {}", path.display()))?;
@@ -175,7 +176,7 @@ impl Leaf {
     /// Returns why the leaf needs a new certificate, if it does. Fails if the host's CA files are unusable.
     pub(crate) fn renewal_reason(&self, host: &Host, now: Timestamp) -> Result<Option<RenewalReason>> {
         let signer = bundle(host, self.ca)?.swap_remove(0);
-        let Ok(chain) = self.read(host) else { return Ok(Some(RenewalReason::Unreadable)) };
+        let Ok(chain) = self.chain(host) else { return Ok(Some(RenewalReason::Unreadable)) };
         let (own, is_local) = (&chain[0], host.machine.control_plane);
         let rest: String = chain[1..].iter().map(|one| one.pem.as_str()).collect();
         // The certificate's own lifetime, not the configured one: while that is being changed the signer may have
@@ -299,7 +300,7 @@ mod tests {
         host.cluster.config.certificate_lifetime = Text(SignedDuration::from_hours(3));
         host.cluster.config.extra_sans = vec!["FD00:0::1".to_owned(), "api.example.com".to_owned()];
         let keys = Keys::create(&host.path(PKI)).unwrap();
-        sign_all(&host, &keys).unwrap();
+        issue_all(&host, &keys).unwrap();
         (host, keys)
     }
 
@@ -349,7 +350,7 @@ mod tests {
             ]
         );
         let key = identity(&host, API_SERVER).unwrap().1;
-        sign_all(&host, &keys).unwrap();
+        issue_all(&host, &keys).unwrap();
         assert_eq!((renewal_reasons(&host, 0), identity(&host, API_SERVER).unwrap().1), (Vec::new(), key));
     }
 
@@ -376,7 +377,7 @@ mod tests {
             keys = Rotation::Cas.advance(&keys, Timestamp::now()).unwrap();
             keys.write(&host.path(PKI)).unwrap();
             assert_eq!(renewal_reasons(&host, 0), expected);
-            sign_all(&host, &keys).unwrap();
+            issue_all(&host, &keys).unwrap();
         }
     }
 }

@@ -14,10 +14,11 @@ use proto::etcd::{
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::files;
 use crate::machine::{Machine, STORE_PEER_PORT, STORE_PORT};
-use crate::node::{Host, StoreStart, leaves};
+use crate::node::host::Host;
+use crate::node::{StoreStart, leaves};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -89,7 +90,7 @@ pub(crate) async fn status(host: &Host, machine: &Machine) -> Result<StatusRespo
 
 impl Store {
     /// Connects to the first control plane, other than `except`, that serves a linearizable read.
-    pub async fn open(host: &Host, except: Option<&str>) -> Result<Self> {
+    pub(crate) async fn connect(host: &Host, except: Option<&str>) -> Result<Self> {
         let others = host.cluster.store_members().filter(|one| Some(&*one.name) != except);
         let attempts: Vec<_> = others.map(|machine| Box::pin(Self::through(host, machine))).collect();
         ensure!(!attempts.is_empty(), "the cluster has no other control plane");
@@ -110,7 +111,7 @@ impl Store {
     }
 
     /// The members that have neither the name nor the address of a host in the record.
-    pub(crate) fn strays(&self, cluster: &Cluster) -> Vec<StrayMember> {
+    pub(crate) fn strays(&self, cluster: &ClusterRecord) -> Vec<StrayMember> {
         let is_recorded = |member: &Member| {
             let mut machines = cluster.store_members();
             machines.any(|machine| {

@@ -22,7 +22,7 @@ pub(crate) mod data_links;
 pub(crate) mod data_move;
 pub mod hardened;
 mod help;
-mod host;
+pub(crate) mod host;
 pub(crate) mod journal;
 pub mod members;
 mod mounts;
@@ -37,8 +37,10 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use help::help_lacks;
+pub use host::StoreStart;
 pub(crate) use host::lock;
-pub use host::{Host, StoreStart};
+
+pub use crate::compat::host::Host;
 
 /// A binary that a node keeps running, or runs once at each boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,8 +16,8 @@ use tokio::net::TcpSocket;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::Host;
-use crate::config::Config;
+use super::host::Host;
+use crate::config::ClusterConfig;
 use crate::machine::{API_PORT, Machine};
 use crate::network::probes;
 use crate::pki::certificate::Certificate;
@@ -90,7 +90,7 @@ impl Observation {
 }
 
 /// Whether the cluster has the built-in pod network in a mode that does not pass NAT.
-pub(crate) fn breaks_pod_network(config: &Config) -> bool {
+pub(crate) fn breaks_pod_network(config: &ClusterConfig) -> bool {
     config.has_pod_network() && config.pod_network_flag() != Some("wireguard")
 }
 

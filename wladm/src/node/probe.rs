@@ -11,8 +11,9 @@ use crate::cluster::connect;
 use crate::files;
 use crate::machine::{API_PORT, LOCAL_API};
 use crate::network::readyz;
+use crate::node::host::Host;
 use crate::node::runtime::Containerd;
-use crate::node::{Host, Service, ingress, leaves, services};
+use crate::node::{Service, ingress, leaves, services};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,7 +23,7 @@ pub(crate) async fn service(host: &Host, service: &Service) -> Result<()> {
         "apiserver" => api_server(host, SocketAddr::new(host.machine.address, API_PORT)).await,
         "ingress" | ingress::CONTROLLER_SERVICE if ingress::is_dormant(host, service) => Ok(()),
         services::AGENT => api_server(host, LOCAL_API).await,
-        services::CONTAINERD => match Containerd::of(host) {
+        services::CONTAINERD => match Containerd::on(host) {
             Some(containerd) => UnixStream::connect(containerd.socket).map(drop).context(containerd.socket),
             None => Ok(()),
         },

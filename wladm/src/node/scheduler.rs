@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use sha2::{Digest, Sha256};
 
-use super::Host;
+use super::host::Host;
 use crate::files;
 use crate::machine::ETC;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use super::Host;
+use super::host::Host;
 use super::runtime::{cni, installed};
 use super::supervisor::Supervisor;
 use crate::command::{install_command, run};
@@ -71,7 +71,7 @@ pub(crate) fn install(host: &Host) -> Result<()> {
         return Ok(());
     }
     // The proxy would create it later, with the label of /etc.
-    let configuration = cni::conf_directory(host);
+    let configuration = cni::runtime_directory(host);
     fs::create_dir_all(configuration).with_context(|| format!("cannot create {configuration}"))?;
     if files::read_optional(Path::new(INSTALLED))?.as_deref() != Some(MODULE) || !is_installed()? {
         files::write_public(Path::new(SOURCE), MODULE)?;
@@ -175,7 +175,7 @@ mod tests {
     fn the_module_labels_the_paths_that_a_host_uses() {
         let mut host = Host::example(Path::new("/"));
         host.supervisor = Supervisor::Systemd;
-        let containerd = crate::node::runtime::Containerd::of(&host).unwrap();
+        let containerd = crate::node::runtime::Containerd::on(&host).unwrap();
         for path in RELABELLED.into_iter().chain([cni::PRIVATE, containerd.root, containerd.state]) {
             assert!(MODULE.contains(&format!("(filecon \"{path}")), "{path}");
         }

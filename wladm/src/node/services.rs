@@ -6,12 +6,14 @@ use std::path::Path;
 use defaults::port::{self, NODE_PORT_RANGE, RESERVED, WIREGUARD};
 
 use super::help::FlagFilter;
+use super::host::Host;
 use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd};
 use super::supervisor::Supervisor;
-use super::{Condition, Host, Service, hardened, ingress, store_user, wildcards};
+use super::{Condition, Service, hardened, ingress, store_user, wildcards};
 use crate::cluster::generations::Feature;
-use crate::config::{BuiltIn, Component, Config};
+pub use crate::compat::host::all;
+use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::pki::keys::ENCRYPTION;
 use crate::text::comma_separated;
@@ -41,7 +43,7 @@ pub(crate) fn components(host: &Host) -> impl Iterator<Item = Component> {
 }
 
 /// The services of `host`, each after those it needs.
-pub fn all(host: &Host) -> Vec<Service> {
+pub(crate) fn desired(host: &Host) -> Vec<Service> {
     let (servers, clients): (Vec<_>, Vec<_>) =
         components(host).partition(|component| *component <= Component::Apiserver);
     let of = |list: Vec<Component>| list.into_iter().map(|one| component(host, one));
@@ -54,7 +56,7 @@ pub fn all(host: &Host) -> Vec<Service> {
 
 /// containerd and the import of the pause image, unless the user runs the runtime.
 pub(crate) fn container_runtime(host: &Host) -> Vec<Service> {
-    let Some(containerd) = Containerd::of(host) else { return Vec::new() };
+    let Some(containerd) = Containerd::on(host) else { return Vec::new() };
     let import = Service {
         once: true,
         after: vec![Condition::Socket(containerd.socket.into())],
@@ -100,7 +102,7 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
         Component::Proxy => client(proxy(host, filter)),
         Component::Ingress => (ingress::flags(host, filter), Vec::new()),
     };
-    if component == Component::Kubelet && Containerd::of(host).is_some() {
+    if component == Component::Kubelet && Containerd::on(host).is_some() {
         after.push(Condition::Finished(PAUSE_IMAGE.to_owned()));
     }
     let profile = hardened::flags(host, component);
@@ -170,7 +172,11 @@ fn store(host: &Host) -> Flags {
 /// member fails, the server is not ready and the agents turn to another.
 fn api_server(host: &Host, filter: &mut FlagFilter) -> Flags {
     let config = &host.cluster.config;
-    let any = if host.addresses().any(|address| address.is_ipv6()) { "::" } else { "0.0.0.0" };
+    let any = if host.addresses().chain(config.virtual_ip).any(|address| address.is_ipv6()) {
+        "::"
+    } else {
+        "0.0.0.0"
+    };
     let mut flags = vec![
         ("etcd-servers", format!("https://127.0.0.1:{STORE_PORT}")),
         ("etcd-cafile", pki("store-ca.crt")),
@@ -321,7 +327,7 @@ fn kubelet(host: &Host, filter: &mut FlagFilter) -> Flags {
         flags.push(("register-with-taints", CONTROL_PLANE_TAINT.to_owned()));
     }
     let mut newer = Flags::new();
-    if Containerd::of(host).is_some() {
+    if Containerd::on(host).is_some() {
         newer.push(("pinned-images-file", runtime::images::PINNED.to_owned()));
     }
     // Hosts of an upgraded cluster would start to reboot on a kernel oops.
@@ -357,8 +363,9 @@ fn proxy(host: &Host, filter: &mut FlagFilter) -> Flags {
         flags.push(("cluster-dns", config.dns_address().to_string()));
     }
     flags.extend(config.pod_network_flag().map(|mode| ("pod-network", mode.to_owned())));
+    flags.extend(config.pod_mtu.map(|mtu| ("pod-mtu", mtu.to_string())));
     flags.extend(config.has_wireguard().then(|| ("wireguard-key-file", WIREGUARD_KEY.to_owned())));
-    if runtime::cni::conf_directory(host) == runtime::cni::PRIVATE {
+    if runtime::cni::runtime_directory(host) == runtime::cni::PRIVATE {
         flags.push(("cni-conf-dir", runtime::cni::PRIVATE.to_owned()));
     }
     let mut newer = [reserved(config), reserved_ports(host)].concat();
@@ -377,7 +384,7 @@ fn proxy(host: &Host, filter: &mut FlagFilter) -> Flags {
 }
 
 /// The proxy's flags for what no Service may take over.
-fn reserved(config: &Config) -> Flags {
+fn reserved(config: &ClusterConfig) -> Flags {
     let ranges = config.service_ranges.iter().map(|range| range.0.to_string());
     let addresses = ranges.chain(config.virtual_ip.map(|address| address.to_string()));
     let mut flags = vec![("reserved-addresses", comma_separated(addresses))];
@@ -414,7 +421,7 @@ fn reserved_ports(host: &Host) -> Flags {
     flags
 }
 
-fn all_reserved_ports(config: &Config) -> String {
+fn all_reserved_ports(config: &ClusterConfig) -> String {
     if config.has_wireguard() { format!("{RESERVED},{WIREGUARD}") } else { RESERVED.to_owned() }
 }
 
@@ -472,7 +479,11 @@ mod tests {
     #[test]
     fn the_proxy_learns_the_clusters_own_addresses() {
         let extra_sans = vec!["*.example.com".to_owned(), "fd00::1".to_owned()];
-        let config = Config { virtual_ip: Some([192, 0, 2, 10].into()), extra_sans, ..Config::default() };
+        let config = ClusterConfig {
+            virtual_ip: Some([192, 0, 2, 10].into()),
+            extra_sans,
+            ..ClusterConfig::default()
+        };
         assert_eq!(
             Vec::from_iter(reserved(&config).into_iter().map(argument)),
             ["--reserved-addresses=10.96.0.0/16,192.0.2.10", "--control-plane-endpoint=[fd00::1]:6443"]
@@ -519,7 +530,7 @@ mod tests {
         host.machine.control_plane = false;
         host.cluster.config.disable.insert(BuiltIn::Proxy);
         host.cluster.config.container_runtime_endpoint = Some("unix:///run/crio/crio.sock".to_owned());
-        let services = all(&host);
+        let services = desired(&host);
         assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), ["agent", "kubelet"]);
         assert_eq!(services[1].after, [Condition::Port(LOCAL_API)]);
     }

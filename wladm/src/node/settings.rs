@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::network::is_dns_name;
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -57,7 +57,7 @@ pub struct Taint {
 
 impl HostSettings {
     /// Fails unless a host of a cluster with `config` can have these settings.
-    pub(crate) fn validate(&self, config: &Config) -> Result<()> {
+    pub(crate) fn validate(&self, config: &ClusterConfig) -> Result<()> {
         ensure!(
             !self.witness
                 || *self == Self { witness: true, data_dir: self.data_dir.clone(), ..Self::default() },

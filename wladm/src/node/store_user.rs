@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
 use anyhow::{Context, Result};
 
-use super::Host;
+use super::host::Host;
 use crate::files;
 use crate::machine::STORE_DATA;
 
@@ -77,7 +77,7 @@ mod tests {
     fn renewals_reach_the_copies_and_the_default_profile_takes_the_data_back() {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::example(root.path());
-        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
         write_files(&host).unwrap();
         assert!(!host.path(DIRECTORY).exists());
         host.cluster.config.profile = Profile::Hardened;

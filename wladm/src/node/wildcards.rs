@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use super::Host;
+use super::host::Host;
 use crate::cluster::generations::Feature;
 use crate::config::Component;
 

@@ -12,7 +12,8 @@ use super::lease::{LeaseApi, Written};
 use crate::cluster::connect::first_ready;
 use crate::cluster::{NAMESPACE, record};
 use crate::files;
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 
 /// Workers may read this Lease, and only store members may write it.
 pub(crate) const LEASE: &str = "windlass-upgrade";

@@ -14,9 +14,9 @@ use tokio::process::Command;
 
 use super::staging::{Manifest, Staging};
 use super::transfer;
-use crate::config::{Config, PodNetwork};
+use crate::config::{ClusterConfig, PodNetwork};
 use crate::health::verify;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::preflight::Proposal;
 use crate::operation::{self, Holder};
 use crate::progress::{Progress, Timeout};
@@ -35,7 +35,7 @@ pub(crate) enum Action {
     TryPodNetwork(PodNetwork),
     /// Fails if a new value of `config` does not suit the host. `hosts` has the names of all.
     TryConfig {
-        config: Box<Config>,
+        config: Box<ClusterConfig>,
         hosts: Vec<String>,
     },
     /// Stages the release for the host's architecture.
@@ -58,7 +58,7 @@ pub(crate) enum Action {
     },
     /// Runs `wladm config apply`.
     Configure {
-        config: Option<Box<Config>>,
+        config: Option<Box<ClusterConfig>>,
     },
 }
 
@@ -118,7 +118,7 @@ impl Action {
             Self::Configure { config } => {
                 let worked = check(BASELINE_TIMEOUT).await.is_ok();
                 let backend = installed_backend(&host);
-                let file = config.as_deref().map(config_file).transpose()?;
+                let file = config.as_deref().map(|config| config_file(&config.to_yaml()?)).transpose()?;
                 let path = file.as_ref().map(|file| file.path());
                 run(wladm(&host.wladm, &["config", "apply"], timeout).args(path)).await?;
                 // Hosts with different backends do not reach each other's pods.
@@ -195,9 +195,9 @@ pub(crate) async fn lock(timeout: Timeout) -> Result<File> {
 }
 
 /// Writes a configuration to a private file in memory, which is removed on drop.
-pub(crate) fn config_file(config: &Config) -> Result<tempfile::NamedTempFile> {
+pub(crate) fn config_file(yaml: &str) -> Result<tempfile::NamedTempFile> {
     let mut file = tempfile::NamedTempFile::new_in(RUN)?;
-    file.write_all(config.to_yaml()?.as_bytes())?;
+    file.write_all(yaml.as_bytes())?;
     Ok(file)
 }
 

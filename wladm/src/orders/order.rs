@@ -12,7 +12,7 @@ use serde_json::json;
 use super::action::Action;
 use crate::cluster::record::{self, Data};
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::operation::Holder;
 
 pub(crate) const FORMAT: Format = Format { name: "rollout order", version: 1 };

@@ -12,7 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
 
 use crate::config::Component;
 use crate::files;
-use crate::node::{Host, release};
+use crate::node::host::Host;
+use crate::node::release;
 
 pub(crate) const WLADM: &str = "wladm";
 const WLCTL: &str = "wlctl";

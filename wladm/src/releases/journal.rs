@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::format::Format;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::release;
 use crate::node::supervisor::Supervisor;
-use crate::node::{Binaries, Host, Service, runtime, services};
+use crate::node::{Binaries, Service, runtime, services};
 
 /// Written before each change that it describes. It holds registry passwords, so it is kept as a secret.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -60,7 +61,7 @@ impl Release {
     /// What `host` runs now, with the flags that an earlier wladm may have written.
     pub(crate) fn installed(host: &Host) -> Result<Self> {
         let mut installed = host.supervisor.installed()?;
-        let order = services::all(host);
+        let order = services::desired(host);
         installed.sort_by_key(|service| order.iter().position(|one| one.name == service.name));
         Self::with(host, installed)
     }
@@ -68,7 +69,7 @@ impl Release {
     /// What `host` would run with these binaries.
     pub(crate) fn planned(host: &Host, binaries: Binaries, wladm: PathBuf) -> Result<Self> {
         let host = Host { binaries, wladm, ..host.clone() };
-        Self::with(&host, services::all(&host))
+        Self::with(&host, services::desired(&host))
     }
 
     fn with(host: &Host, services: Vec<Service>) -> Result<Self> {

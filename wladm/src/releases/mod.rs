@@ -3,14 +3,24 @@
 pub(crate) mod journal;
 mod sized_volumes;
 
+use std::path::Path;
+
 use anyhow::{Context, Result};
 
 use self::journal::Journal;
-use crate::node::Host;
+use crate::node::host::Host;
+use crate::node::release;
 
 /// Whether an upgrade of `host` has begun and not ended.
 pub(crate) fn is_pending(host: &Host) -> Result<bool> {
     Ok(Journal::open(host)?.pending.is_some())
+}
+
+/// Fails if the release of `wladm` cannot read the configuration of `host`, and names the fields to remove.
+pub(crate) fn ensure_reads_config(host: &Host, wladm: &Path) -> Result<()> {
+    // A binary that does not run here is reported by the checks that follow.
+    let Ok(version) = crate::command::run(&wladm.to_string_lossy(), &["--version"]) else { return Ok(()) };
+    host.cluster.config.ensure_readable_by(&release::version(&version))
 }
 
 /// Fails if `host` has no release to return to, or has volumes that this release cannot mount.
@@ -21,6 +31,7 @@ pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
         Some(pending) => pending.from,
         None => journal.previous.context("this host has no previous release to return to")?,
     };
+    ensure_reads_config(host, &earlier.wladm)?;
     anyhow::ensure!(
         host.cluster.witnesses.is_empty()
             || !crate::node::help_lacks(&earlier.wladm, &["join", "--help"], "--witness"),

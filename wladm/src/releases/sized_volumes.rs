@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// Fails if `host` has the image of a sized volume, and the release of `wladm` cannot mount it.
 pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {

@@ -11,7 +11,8 @@ use proto::etcd::{AlarmType, StatusResponse};
 use crate::health::Failure;
 use crate::machine::Machine;
 use crate::node::data_directory::DataDirectory;
-use crate::node::{Host, members};
+use crate::node::host::Host;
+use crate::node::members;
 
 /// The share of the quota, in percent, from which it is reported as a problem.
 pub(crate) const QUOTA_WARNING: i64 = 90;

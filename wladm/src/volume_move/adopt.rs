@@ -13,7 +13,7 @@ use crate::backups::volumes::location::report::Contents;
 use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Replica, Silence, Survey};
 use crate::backups::volumes::restore;
 use crate::backups::volumes::volume::{REPRIEVED, Volume};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 /// The capacity of a directory whose claim is unknown. It is not enforced.

@@ -18,7 +18,7 @@ use super::rsync::{self, Pass, Role};
 use super::steps::{self, Place};
 use crate::backups::blocking::detached;
 use crate::backups::volumes::transfer::{self, PORT};
-use crate::node::Host;
+use crate::node::host::Host;
 
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_INTERVAL: Duration = Duration::from_millis(250);

@@ -20,7 +20,7 @@ use crate::backups::volumes::volume::{MOVING_TO, Volume};
 use crate::backups::volumes::{PodStopper, Transfers};
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 const LOCK_INTERVAL: Duration = Duration::from_secs(1);

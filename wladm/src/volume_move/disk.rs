@@ -21,7 +21,7 @@ use crate::backups::reserve::Reserve;
 use crate::backups::volumes::disk::{Destination, ensure_provisioned, image, is_mounted};
 use crate::backups::volumes::location::WORK_PREFIX;
 use crate::backups::volumes::location::record::{Claim, Departure};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::{command, files};
 
 const SECTOR_BYTES: u64 = 512;

@@ -26,7 +26,7 @@ use crate::backups::volumes::restore::Delivery;
 use crate::backups::volumes::volume::{UNVERIFIED, Volume};
 use crate::backups::volumes::{Entry, IDLE_TIMEOUT, Transfers};
 use crate::cluster::{self, eviction};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 /// How long the pods of one volume have to take their node's capacity, before the next volume is placed regardless.

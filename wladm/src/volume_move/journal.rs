@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 
 pub(super) const NAME: &str = crate::backups::volumes::location::MOVE_JOURNAL;
 const ENTRY: &str = "move.json";

@@ -19,7 +19,7 @@ use crate::backups::space;
 use crate::backups::volumes::volume::Volume;
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
 use crate::cluster::{self, eviction};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
 

@@ -20,7 +20,7 @@ use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Replica, Survey, Verdi
 use crate::backups::volumes::volume::{RECOVERED_FROM, REPRIEVED, UNVERIFIED, Volume};
 use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
 use crate::cluster::eviction;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 /// A volume is followed in one round, and settled in the next.

@@ -19,7 +19,8 @@ use crate::backups::volumes::location::{Silence, Survey, Verdict};
 use crate::backups::volumes::volume::{REPRIEVED, Volume};
 use crate::cluster::record::named;
 use crate::files;
-use crate::node::{Host, Service};
+use crate::node::Service;
+use crate::node::host::Host;
 
 /// They share a pod, and so must stay together.
 const VOLUMES: [&str; 2] = ["pvc-1", "pvc-2"];

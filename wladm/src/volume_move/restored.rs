@@ -17,7 +17,8 @@ use crate::backups::volumes::volume::{MOVING_TO, REPRIEVED, Volume};
 use crate::backups::volumes::{self, Transfers, VolumeArgs, restore};
 use crate::config::Component;
 use crate::machine::Machine;
-use crate::node::{Host, Service, services};
+use crate::node::host::Host;
+use crate::node::{Service, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 

@@ -25,9 +25,10 @@ use super::manifest::{ObjectId, PRUNE};
 use super::objects::{CREATED, deleted_kind, reason_to_keep};
 use super::summary;
 use crate::machine::ETC;
+use crate::node::host::Host;
 use crate::node::runtime::installed;
 use crate::node::supervisor::SERVICE_PATH;
-use crate::node::{Host, http_proxy, services};
+use crate::node::{http_proxy, services};
 use crate::text::{comma_separated, hex};
 
 /// A label with the value `REVISION-DIGEST`. Helm copies labels to later revisions, such as a user's.

@@ -16,7 +16,7 @@ use super::IMAGES;
 use super::directory::Listing;
 use crate::files;
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::{PAUSE_ARCHIVE, images};
 use crate::task::HostWatch;
 

@@ -15,7 +15,7 @@ use super::manifest::ObjectId;
 use crate::cluster::{NAMESPACE, record};
 use crate::files;
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 
 pub(crate) const FORMAT: Format = Format { name: "add-on inventory", version: 1 };
 const FILE: &str = "/etc/windlass/addons/manifests.json";
@@ -144,7 +144,7 @@ impl Peers {
         let options = ListOptions { labels: LABEL.to_owned(), ..ListOptions::default() };
         let secrets = client.api::<Secret>().list(NAMESPACE, &options).await?;
         // Read live and afterwards, so that it has every host that has just joined.
-        let members = record::Cluster::fetch(client).await?.control_planes;
+        let members = record::ClusterRecord::fetch(client).await?.control_planes;
         let mut peers = BTreeMap::new();
         for secret in &secrets {
             let name = secret.name().strip_prefix(SECRET_PREFIX).unwrap_or_default();

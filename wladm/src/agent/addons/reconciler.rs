@@ -19,7 +19,7 @@ use super::inventory::{FileStatus, Inventory, Peers};
 use super::manifest::{self, Body, Manifest, ObjectId, Parsed};
 use super::objects::Objects;
 use super::schedule::Schedule;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// How long the directory must stay the same before anything is pruned, so that files can be replaced or moved.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);

@@ -29,7 +29,7 @@ use self::request::Request;
 use crate::agent::certs::issued::{self, ClientKey, Record};
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::{previous_release, token};
 use crate::node::leaves::PROXY_USER;
 use crate::task::HostWatch;
@@ -211,7 +211,7 @@ impl Approver {
         &self,
         request: &Request,
         groups: &[String],
-        cluster: &Cluster,
+        cluster: &ClusterRecord,
         at: Timestamp,
     ) -> Result<()> {
         let name = rules::joining_name(request, cluster)?;
@@ -245,7 +245,7 @@ impl Approver {
         &self,
         request: &Request,
         responses: &Responses,
-        cluster: &Cluster,
+        cluster: &ClusterRecord,
         at: Timestamp,
     ) -> Result<Option<Challenge>> {
         let (client, name) = (&self.client, request.node()?);
@@ -282,7 +282,12 @@ impl Approver {
     }
 
     /// Records the `new` unproved addresses of a request, and extends the entries of its earlier ones.
-    async fn record_unproved(&self, request: &Request, new: &[IpAddr], cluster: &Cluster) -> Result<()> {
+    async fn record_unproved(
+        &self,
+        request: &Request,
+        new: &[IpAddr],
+        cluster: &ClusterRecord,
+    ) -> Result<()> {
         let add = |record: &mut Record| {
             for address in &request.addresses {
                 if new.contains(address) || record.unproved.iter().any(|one| one.value == *address) {

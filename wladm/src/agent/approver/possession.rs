@@ -6,12 +6,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use super::probes::Responses;
 use super::request::{Request, key_digest};
 use crate::cluster::address_proof::{PORT, Response};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::pki::certificate::Certificate;
 
 /// Whether the node already serves a certificate of the cluster for all that it requests. It has no claim then if it
 /// joined under 0.2.0, or if its Node was deleted.
-pub(super) fn is_certified(request: &Request, responses: &Responses, cluster: &Cluster) -> bool {
+pub(super) fn is_certified(request: &Request, responses: &Responses, cluster: &ClusterRecord) -> bool {
     let mut own = responses.values().filter_map(|response| issued_to_requester(request, response, cluster));
     own.any(|certificate| request.names().iter().all(|name| certificate.subject.addresses.contains(name)))
 }
@@ -21,7 +21,7 @@ pub(super) fn is_certified(request: &Request, responses: &Responses, cluster: &C
 pub(super) fn check(
     request: &Request,
     responses: &Responses,
-    cluster: &Cluster,
+    cluster: &ClusterRecord,
     admits_previous_release: bool,
 ) -> Result<()> {
     let (node, is_certified) = (request.node()?, is_certified(request, responses, cluster));
@@ -50,7 +50,11 @@ fn has_requested_key(request: &Request, der: &[u8]) -> bool {
 }
 
 /// An expired certificate counts: it still says whom the cluster knew at the address.
-fn issued_to_requester(request: &Request, response: &Response, cluster: &Cluster) -> Option<Certificate> {
+fn issued_to_requester(
+    request: &Request,
+    response: &Response,
+    cluster: &ClusterRecord,
+) -> Option<Certificate> {
     let Response::Certificate(der) = response else { return None };
     let pem =
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der));

@@ -9,7 +9,7 @@ use super::probes::Responses;
 use super::request::Request;
 use crate::cluster::address_proof::Response;
 use crate::cluster::claims::{self, Claim, NodeIdentity};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::reserved;
 use crate::cluster::token::NodeScope;
 use crate::node::leaves::PROXY_USER;
@@ -26,7 +26,7 @@ pub(super) fn proxy(request: &Request, node: &str) -> Result<()> {
 }
 
 /// Returns the node name that a token's holder requests, if a worker may have that name at all.
-pub(super) fn joining_name<'a>(request: &'a Request, cluster: &Cluster) -> Result<&'a str> {
+pub(super) fn joining_name<'a>(request: &'a Request, cluster: &ClusterRecord) -> Result<&'a str> {
     let name = request.node()?;
     ensure!(request.alt_names() == 0, "a client certificate has no subjectAltNames");
     if let Err(error) = reserved::check_node_name(cluster, name) {
@@ -54,7 +54,7 @@ pub(super) fn joining(
 }
 
 /// Checks what a serving certificate of `node` must satisfy regardless of other nodes.
-pub(super) fn serving(request: &Request, node: &str, cluster: &Cluster) -> Result<()> {
+pub(super) fn serving(request: &Request, node: &str, cluster: &ClusterRecord) -> Result<()> {
     ensure!(request.node()? == node, "the common name is not that of {node:?}");
     reserved::check_node_name(cluster, node)?;
     for name in &request.dns_names {

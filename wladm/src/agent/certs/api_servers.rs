@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use crate::cluster::connect;
 use crate::files;
 use crate::machine::{API_PORT, Machine};
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -14,7 +14,8 @@ use tracing::info;
 use super::api_servers;
 use crate::cluster::{NAMESPACE, shared_keys};
 use crate::machine::PKI;
-use crate::node::{Host, store_user};
+use crate::node::host::Host;
+use crate::node::store_user;
 use crate::pki::keys::Keys;
 
 /// Timeout for getting the keys from another control plane.

@@ -12,7 +12,7 @@ use client::Client;
 use process::Drain;
 use tokio::sync::{Notify, watch};
 
-pub use self::issued::addresses::ensure_reservable;
+pub(crate) use self::issued::addresses::check_reservable;
 pub(crate) use self::renew::repair;
 use crate::task::{self, HostWatch};
 

@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::report;
+use crate::node;
+use crate::node::host::Host;
 use crate::node::leaves::{self, KUBELET_CLIENT, Leaf, RenewalReason};
-use crate::node::{self, Host};
 use crate::task::HostWatch;
 use crate::{files, pki};
 
@@ -149,7 +150,7 @@ fn is_configuration_final(host: &Host) -> Result<bool> {
 /// Fails unless a worker can still prove who it is.
 pub(crate) fn ensure_identity(host: &Host) -> Result<()> {
     let own = leaves::required_by(host).into_iter().find(|leaf| leaf.name == KUBELET_CLIENT);
-    let is_valid = |leaf: Leaf| leaf.read(host).is_ok_and(|chain| Timestamp::now() <= chain[0].not_after);
+    let is_valid = |leaf: Leaf| leaf.chain(host).is_ok_and(|chain| Timestamp::now() <= chain[0].not_after);
     ensure!(
         own.is_some_and(is_valid),
         "{KUBELET_CLIENT}.crt is expired or unreadable: run `wladm token create --node {}` on a control plane, and \
@@ -172,7 +173,7 @@ mod tests {
         let keys = Keys::create(&host.path(PKI)).unwrap();
         let mut brief = host.clone();
         brief.cluster.config.certificate_lifetime.0 = jiff::SignedDuration::ZERO;
-        leaves::sign_all(&brief, &keys).unwrap();
+        leaves::issue_all(&brief, &keys).unwrap();
         files::remove(&host.pki("admin.key")).unwrap();
         assert_eq!(due_leaves(&host).unwrap().len(), leaves::required_by(&host).len());
         assert!(ensure_identity(&host).unwrap_err().to_string().contains("wladm token create"));
@@ -188,7 +189,7 @@ mod tests {
     fn an_upgraded_worker_renews_its_proxys_certificate_to_have_the_key_recorded() {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::example(root.path());
-        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
         host.machine.control_plane = false;
         let due =
             Vec::from_iter(due_leaves(&host).unwrap().into_iter().map(|(leaf, reason)| (leaf.name, reason)));

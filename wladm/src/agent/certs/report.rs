@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::keys::{self, Keys};
 
 /// Holds the [`expected`] digest once the host has the keys and all its leaves are signed by them.

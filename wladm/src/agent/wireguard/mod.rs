@@ -21,11 +21,12 @@ use self::key::PrivateKey;
 use self::peer_list::{ANNOTATION, NAME, PeerList};
 use crate::cluster::NAMESPACE;
 use crate::cluster::claims::{self, NodeIdentity};
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::health::round::bounded;
 use crate::machine::ETC;
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::node::services::WIREGUARD_KEY;
-use crate::node::{Host, leaves};
 use crate::task::{HostWatch, spawn_restarting};
 
 const CSR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,7 +86,7 @@ async fn keep_list(client: Client, current: HostWatch, changed: Arc<Notify>) -> 
         let key = PrivateKey::load_or_create(&host.path(WIREGUARD_KEY))?;
         // Read first, and nothing from a cache: a list that is newer than its inputs would lose a peer.
         let stored = maps.get(&Key::new(NAMESPACE, NAME)).await?;
-        host.cluster = Cluster::fetch(&client).await?;
+        host.cluster = ClusterRecord::fetch(&client).await?;
         let (nodes, claims) = (NodeIdentity::list(&client).await?, claims::list(&client, false).await?);
         let data = Some(PeerList::decode(stored.as_ref()).next(&host, &key, &nodes, &claims).encode());
         let written = match stored {

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::key::PrivateKey;
 use crate::cluster::claims::{Claim, NodeIdentity};
-use crate::node::Host;
+use crate::node::host::Host;
 
 pub(super) const NAME: &str = "windlass-wireguard";
 /// The annotation of a worker's Node that holds its [`Offer`].

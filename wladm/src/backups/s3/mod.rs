@@ -24,7 +24,7 @@ use self::response::{ErrorKind, in_amazon_namespace};
 use super::catalog::{self, Name};
 use super::reserve::Reserve;
 use crate::config::{HttpProxy, S3Config, S3Url};
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// Why expired archives stay in a bucket that cannot be listed.
 pub(crate) const CANNOT_LIST: &str = "the key cannot list them";

@@ -24,7 +24,7 @@ use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
 use crate::backups::blocking::detached;
 use crate::cluster::watch::next_change;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::task::{HostWatch, spawn_restarting};
 
 /// A backup that runs hooks takes two.

@@ -18,8 +18,8 @@ use super::tree::{self, Digest, Stats};
 use super::volume::Volume;
 use crate::backups::reserve::{GuardedReader, Reserve};
 use crate::config::Component;
-use crate::node::Host;
 use crate::node::data_directory::aside_name;
+use crate::node::host::Host;
 
 const STAGING: &str = ".restoring";
 

@@ -38,10 +38,11 @@ use super::socket::Socket;
 use super::volume::Volume;
 use super::wire::{read_line, write_line};
 use crate::backups::annotations::annotate;
-use crate::config::Backup;
+use crate::config::BackupConfig;
 use crate::health::backups::printable;
 use crate::machine::LOCAL_API;
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::{cluster, files};
 
 /// The Node annotation, whose value is `CONTROL-PLANE/NONCE`. A new protocol gets a new name.
@@ -54,7 +55,7 @@ const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
-pub(super) const MAX_TRANSFER_TIME: Duration = Backup::MAX_NODE_TIMEOUT;
+pub(super) const MAX_TRANSFER_TIME: Duration = BackupConfig::MAX_NODE_TIMEOUT;
 
 /// The first message, from the control plane.
 #[derive(Serialize, Deserialize)]
@@ -274,7 +275,7 @@ mod tests {
             let mut host = Host::example(&root.path().join(name));
             host.machine.name = name.to_owned();
             keys.write(&host.path(PKI)).unwrap();
-            leaves::sign_all(&host, &keys).unwrap();
+            leaves::issue_all(&host, &keys).unwrap();
             host
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

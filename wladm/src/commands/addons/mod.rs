@@ -9,7 +9,7 @@ use clap::Subcommand;
 
 pub(super) use self::status::Report;
 use crate::agent::addons::{MANIFESTS, directory, manifest};
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// The subcommands of `wladm addons`.
 #[derive(Debug, Subcommand)]

@@ -7,7 +7,7 @@ use crate::agent::addons::directory::{Listing, ROOT};
 use crate::agent::addons::images::{self, Loaded};
 use crate::agent::addons::inventory::{Inventory, Peers};
 use crate::agent::addons::{IMAGES, MANIFESTS, manifest};
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// The most objects that a row names.
 const MAX_NAMED: usize = 5;

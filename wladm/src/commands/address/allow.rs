@@ -10,9 +10,9 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 
 use crate::cluster::claims::{self, Claim, NodeIdentity};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::reserved;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::suggestion::suggest;
 use crate::text::comma_separated;
 
@@ -33,7 +33,7 @@ pub struct AllowArgs {
 pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) -> Result<()> {
     let client = Host::open_control_plane()?.connect().await?;
     let wanted: BTreeSet<_> = address.iter().map(IpAddr::to_canonical).collect();
-    check(&Cluster::fetch(&client).await?, name, &wanted)?;
+    check(&ClusterRecord::fetch(&client).await?, name, &wanted)?;
     let (claim, node) = claims::find(&client, name).await?;
     ensure!(claim.is_some() || node.is_some(), "the cluster has no node {name}: see `wladm status`");
     let (nodes, all) = (NodeIdentity::list(&client).await?, claims::list(&client, false).await?);
@@ -59,7 +59,7 @@ pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) ->
     Ok(())
 }
 
-fn check(cluster: &Cluster, name: &str, wanted: &BTreeSet<IpAddr>) -> Result<()> {
+fn check(cluster: &ClusterRecord, name: &str, wanted: &BTreeSet<IpAddr>) -> Result<()> {
     ensure!(
         cluster.control_planes.iter().all(|one| one.name != name),
         "{name} is a control plane: run `wladm address change` on it"

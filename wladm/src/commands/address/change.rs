@@ -13,8 +13,9 @@ use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::API_PORT;
 use crate::node::address::{Journal, RECONNECT_HINT, readdress};
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
-use crate::node::{self, Host, leaves, services};
+use crate::node::{self, leaves, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::text::comma_separated;
@@ -106,7 +107,7 @@ pub(super) async fn run(args: &ChangeArgs) -> Result<()> {
 async fn request_certificate(host: &Host, progress: &mut Progress) -> Result<()> {
     let client = host.connect().await.map_err(|error| anyhow!("{error:#}; {RECONNECT_HINT}"))?;
     let names_address = |leaf: &&leaves::Leaf| !leaf.subject.addresses.is_empty();
-    for leaf in leaves::required_by(host).iter().filter(names_address).filter(|leaf| !leaf.exists(host)) {
+    for leaf in leaves::required_by(host).iter().filter(names_address).filter(|leaf| !leaf.is_current(host)) {
         progress.step("Waiting for the node's certificate", leaf.request(host, &client)).await?;
     }
     Ok(())

@@ -9,13 +9,14 @@ use anyhow::{Context, Result, ensure};
 use tokio::time::timeout;
 
 use crate::cluster::claims::{self, NodeIdentity};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::{Machine, STORE_PEER_PORT};
 use crate::node::address::Journal;
+use crate::node::host::Host;
 use crate::node::members::{self, Store};
-use crate::node::{Host, hardened, help_lacks, leaves, services};
+use crate::node::{hardened, help_lacks, leaves, services};
 use crate::progress::Progress;
 
 /// Timeout for reading the record from the other control planes before the change. It is checked again during it.
@@ -53,7 +54,7 @@ pub(super) fn move_peers(host: &mut Host, peers: &[MovedPeer]) -> Result<Vec<Str
 }
 
 /// Gives the control plane with the name of `machine` its address.
-pub(super) fn set_address(cluster: &mut Cluster, machine: &Machine) {
+pub(super) fn set_address(cluster: &mut ClusterRecord, machine: &Machine) {
     for one in cluster.control_planes.iter_mut().filter(|one| one.name == machine.name) {
         one.address = machine.address;
     }
@@ -65,7 +66,7 @@ pub(super) async fn ensure_member(host: &Host, journal: &Journal, progress: &mut
     let mut others = host.clone();
     others.cluster.control_planes.retain(|one| one.name != host.machine.name);
     // They may have no quorum without this one, also while an API server is still ready.
-    match timeout(RECORD_TIMEOUT, async { Cluster::fetch(&others.connect().await?).await }).await {
+    match timeout(RECORD_TIMEOUT, async { ClusterRecord::fetch(&others.connect().await?).await }).await {
         Ok(Ok(cluster)) => ensure_listed(&cluster, &host.machine, journal),
         Ok(Err(_)) | Err(_) => Ok(()),
     }
@@ -92,7 +93,7 @@ pub(super) async fn run(
     progress: &mut Progress,
 ) -> Result<()> {
     progress.show("Creating certificates");
-    leaves::sign_all(host, &host.keys()?)?;
+    leaves::issue_all(host, &host.keys()?)?;
     hardened::write_files(host)?;
 
     progress.show("Starting the store");
@@ -106,17 +107,18 @@ pub(super) async fn run(
     let own =
         progress.until("Waiting for the store", async || members::status(host, &host.machine).await).await?;
     let id = own.header.context("the store's status has no header")?.member_id;
-    let update = async || Store::open(host, None).await.context(NO_QUORUM)?.set_url(id, &host.machine).await;
+    let update =
+        async || Store::connect(host, None).await.context(NO_QUORUM)?.set_url(id, &host.machine).await;
     progress.until("Updating the store member's URL", update).await?;
 
     host.supervisor.start_in_background(vec![services::component(host, Component::Apiserver)]).await?;
     let client = setup::own_api_server(host, progress).await?;
-    let change = |cluster: &mut Cluster| {
+    let change = |cluster: &mut ClusterRecord| {
         ensure_listed(cluster, &host.machine, journal)?;
         set_address(cluster, &host.machine);
         Ok(())
     };
-    let update = async || Cluster::update(&client, change).await;
+    let update = async || ClusterRecord::update(&client, change).await;
     host.cluster = progress.until("Updating the cluster's record", update).await?;
     host.save_cluster()?;
     host.supervisor.restart(services::AGENT)
@@ -126,7 +128,7 @@ fn moved_url(old: IpAddr, new: &Machine) -> String {
     format!("{}={}", Machine { address: old, ..new.clone() }.url(STORE_PEER_PORT), new.url(STORE_PEER_PORT))
 }
 
-fn ensure_listed(cluster: &Cluster, own: &Machine, journal: &Journal) -> Result<()> {
+fn ensure_listed(cluster: &ClusterRecord, own: &Machine, journal: &Journal) -> Result<()> {
     let is_own = |one: &Machine| one == own || one.name == own.name && journal.former.contains(&one.address);
     ensure!(cluster.control_planes.iter().any(is_own), setup::NO_LONGER_MEMBER);
     Ok(())
@@ -144,7 +146,7 @@ mod tests {
     fn a_replaced_control_plane_does_not_take_its_successors_entry() {
         let journal = Journal { former: vec![[192, 0, 2, 1].into()] };
         let is_listed = |entry| {
-            let cluster = Cluster { control_planes: vec![machine(entry)], ..Cluster::default() };
+            let cluster = ClusterRecord { control_planes: vec![machine(entry)], ..ClusterRecord::default() };
             ensure_listed(&cluster, &machine("a=192.0.2.2"), &journal).is_ok()
         };
         let entries = ["a=192.0.2.1", "a=192.0.2.2", "a=192.0.2.3", "b=192.0.2.1"];

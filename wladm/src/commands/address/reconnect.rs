@@ -9,11 +9,12 @@ use client::Key;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::connect;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::config::Component;
 use crate::files;
 use crate::machine::{API_PORT, LOCAL_API};
-use crate::node::{Host, leaves, services};
+use crate::node::host::Host;
+use crate::node::{leaves, services};
 use crate::progress::Progress;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ pub(crate) async fn run(address: IpAddr, mut progress: Progress) -> Result<()> {
     let server = [SocketAddr::new(address, API_PORT)];
     let fetch = async {
         let (_, client) = connect::first_ready(&server, &ca, &credentials, PROBE_TIMEOUT).await?;
-        Cluster::fetch(&client).await
+        ClusterRecord::fetch(&client).await
     };
     host.cluster = progress
         .step("Contacting the control plane", fetch)

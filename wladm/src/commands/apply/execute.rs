@@ -281,6 +281,7 @@ impl<H: Hosts> Executor<'_, H> {
             config,
             invitation,
             implied_address,
+            omits_ranges: self.file.omits_ranges,
         };
         self.hosts.call(host, request).await.map_err(|error| {
             anyhow!(

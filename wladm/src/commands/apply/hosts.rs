@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::remote::Request;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::model::file::HostSpec;
 use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::{ClusterView, HostState};
@@ -40,7 +40,7 @@ pub(super) trait Hosts {
     async fn send(&self, host: &HostSpec, request: Request) -> Result<Value>;
 
     /// `None` if the user has asked for no kubeconfig.
-    async fn kubeconfig(&self, cluster: &Cluster) -> Option<UserKubeconfig>;
+    async fn kubeconfig(&self, cluster: &ClusterRecord) -> Option<UserKubeconfig>;
 
     fn write_kubeconfig(&self, text: &str) -> Result<()>;
 

@@ -142,6 +142,11 @@ fn ensure_skipped_can_follow(file: &ClusterFile, observed: &Observed) -> Result<
     let is_limited = observed.member(&view.observer).is_some_and(|one| one.is_limited);
     let adds_addresses =
         stored.public_addresses.is_empty() && !spec::config(file, observed).public_addresses.is_empty();
+
+    // The other hosts are upgraded before this step.
+    let is_skipped = |name: &str| file.host(name).is_none() || observed.is_unreachable(name);
+    file.config.ensure_hosts_can_read(stored, view.releases().filter(|(name, _)| is_skipped(name)))?;
+
     for (name, node) in &view.nodes {
         let is_unlisted = file.host(name).is_none();
         let may_be_older = !is_limited

@@ -11,7 +11,7 @@ use crate::cluster;
 use crate::commands::model::first_run::FirstRun;
 use crate::commands::model::observed::Member;
 use crate::commands::model::{certificates, first_run};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::members::{self, Store};
 
 const CHANGED: &str = "since the plan was made: run the command again";
@@ -90,7 +90,7 @@ pub(super) async fn ensure_no_vote(host: &Host) -> Result<()> {
         return Ok(());
     }
 
-    let Ok(store) = Store::open(host, None).await else { return Ok(()) };
+    let Ok(store) = Store::connect(host, None).await else { return Ok(()) };
     ensure!(
         store.member(&host.machine).is_none_or(|member| member.is_learner),
         "{0} votes in a store that works, so its data was left alone. If a restore has replaced that store, run \

@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::remote::Request;
 use super::review::{self, Review};
 use super::step::Step;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::first_run::{self, FirstRun};
 use crate::commands::model::observed::Observed;
@@ -149,7 +149,7 @@ pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts) -> Result<Ob
         observed.kubeconfig = hosts.kubeconfig(&view.record).await;
         observed.cluster = Some(view);
     } else {
-        observed.kubeconfig = hosts.kubeconfig(&Cluster::default()).await;
+        observed.kubeconfig = hosts.kubeconfig(&ClusterRecord::default()).await;
     }
     Ok(observed)
 }

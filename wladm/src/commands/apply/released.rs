@@ -7,14 +7,14 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::model::labels::NodeMetadata;
 use crate::commands::model::observed::{ClusterView, ControlPlaneView, Member, NodeView, ReleaseState};
-use crate::config::Config;
+use crate::config::ClusterConfig;
 
 #[derive(Serialize, Deserialize)]
 struct View {
-    config: Config,
+    config: ClusterConfig,
     /// Also the control planes that have no Node.
     nodes: BTreeMap<String, Node>,
 }
@@ -59,17 +59,17 @@ pub(super) fn encode_view(view: ClusterView, is_unfinished: bool) -> Result<Valu
 }
 
 /// `record` is the host's copy.
-pub(super) fn decode_member(response: Value, record: Cluster) -> Result<Member> {
+pub(super) fn decode_member(response: Value, record: ClusterRecord) -> Result<Member> {
     let config = (response["is_stale"] == false).then_some(record.config);
     Ok(Member { config, is_limited: true, ..serde_json::from_value(response)? })
 }
 
 /// A control plane counts as healthy while its Node is Ready. The helper's own checks still precede each change.
-pub(super) fn decode_view(response: Value, observer: &str, record: Cluster) -> Result<ClusterView> {
+pub(super) fn decode_view(response: Value, observer: &str, record: ClusterRecord) -> Result<ClusterView> {
     let View { config, nodes } = serde_json::from_value(response)?;
     let mut view = ClusterView {
         observer: observer.to_owned(),
-        record: Cluster { config, ..record },
+        record: ClusterRecord { config, ..record },
         ..ClusterView::default()
     };
     for (name, Node { control_plane, is_ready, present, applied }) in nodes {
@@ -88,7 +88,7 @@ pub(super) fn decode_view(response: Value, observer: &str, record: Cluster) -> R
 mod tests {
     use super::super::remote::{Envelope, FORMAT};
     use super::*;
-    use crate::node::Host;
+    use crate::node::host::Host;
 
     /// Whether `new` has every field of `old`, with its value.
     fn covers(new: &Value, old: &Value) -> bool {

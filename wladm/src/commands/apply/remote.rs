@@ -18,14 +18,16 @@ use crate::cluster::token::{Token, TokenKind};
 use crate::commands::model::first_run::FirstRun;
 use crate::commands::model::labels::NodeMetadata;
 use crate::commands::model::observe::{self, INSTALLING};
-use crate::config::{Config, HttpProxy};
+use crate::config::default_ranges::ConfigFile;
+use crate::config::{ClusterConfig, HttpProxy};
 use crate::files;
 use crate::format::Format;
 use crate::machine::{API_PORT, Machine};
+use crate::node::host::Host;
 use crate::node::preflight::Proposal;
 use crate::node::settings::HostSettings;
 use crate::node::supervisor::Supervisor;
-use crate::node::{self, Host, services};
+use crate::node::{self, services};
 use crate::operation::{self, Holder};
 use crate::orders::action::{self, Action};
 use crate::orders::staging::{Manifest, Staging};
@@ -90,15 +92,18 @@ pub(super) enum Request {
     Install {
         release: Manifest,
         flags: Vec<String>,
-        config: Option<Box<Config>>,
+        config: Option<Box<ClusterConfig>>,
         invitation: Option<Invitation>,
         /// For `config`, if it turns out to be mapped to this host.
         implied_address: Option<(String, IpAddr)>,
+        /// Whether the ranges of `config` are to follow the host's IP families.
+        #[serde(default)]
+        omits_ranges: bool,
     },
     /// Responds with whether the host changed.
     Perform(Action),
     ConfigureAll {
-        config: Box<Config>,
+        config: Box<ClusterConfig>,
         skip: Vec<String>,
     },
     Converge(HostSettings),
@@ -220,7 +225,7 @@ async fn respond(
                 .await
                 .context("cannot install packages")?;
         }
-        Request::Install { release, mut flags, mut config, invitation, implied_address } => {
+        Request::Install { release, mut flags, mut config, invitation, implied_address, omits_ranges } => {
             // The run's next round moves the data to where the file has it.
             if has_model && Host::find(Path::new("/"))?.is_none() {
                 let wanted = flags.iter().find_map(|flag| Some(flag.strip_prefix(DATA_DIR)?.into()));
@@ -239,11 +244,12 @@ async fn respond(
                     config.public_addresses.entry(name).or_insert(address);
                 }
             }
-            install(&release, &flags, config.as_deref(), invitation, timeout).await?;
+            let config = config.map(|config| ConfigFile { config: *config, has_ranges: !omits_ranges });
+            install(&release, &flags, config, invitation, timeout).await?;
         }
         Request::ConfigureAll { config, skip } => {
             let (file, skip) =
-                (action::config_file(&config)?, skip.iter().map(|name| format!("--skip={name}")));
+                (action::config_file(&config.to_yaml()?)?, skip.iter().map(|name| format!("--skip={name}")));
             action::run(
                 action::wladm(&own, &["config", "apply", "--all"], timeout).arg(file.path()).args(skip),
             )
@@ -321,7 +327,7 @@ async fn reachable_server(
 async fn install(
     release: &Manifest,
     flags: &[String],
-    config: Option<&Config>,
+    config: Option<ConfigFile>,
     invitation: Option<Invitation>,
     timeout: Timeout,
 ) -> Result<()> {
@@ -340,7 +346,7 @@ async fn install(
         }
         None => command.arg("--no-tokens"),
     };
-    let file = config.map(action::config_file).transpose()?;
+    let file = config.map(|config| action::config_file(&config.to_yaml()?)).transpose()?;
     if let Some(file) = &file {
         command.arg("--config").arg(file.path());
     }

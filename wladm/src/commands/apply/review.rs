@@ -14,7 +14,7 @@ use super::values;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::observed::Observed;
 use crate::commands::model::{Change, bullets, first_run, spec};
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::node::preflight::{self, Findings, Proposal};
 use crate::suggestion::suggest;
 
@@ -23,7 +23,7 @@ use crate::suggestion::suggest;
 pub(super) struct Review {
     lines: Vec<String>,
     /// The cluster's CAs and configuration, which the lines do not show in full.
-    basis: Option<(String, Config)>,
+    basis: Option<(String, ClusterConfig)>,
 }
 
 impl Review {

@@ -9,7 +9,7 @@ use client::{Client, Key};
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::precondition;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::{CONTROL_PLANE_LABEL, claims};
 use crate::commands::model::observe::{self, INSTALLING};
 use crate::commands::model::quorum;
@@ -18,9 +18,10 @@ use crate::config::Component;
 use crate::files;
 use crate::machine::{API_PORT, ETC, Machine, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{self, Host, ingress, leaves, preflight, services, store_user};
+use crate::node::{self, ingress, leaves, preflight, services, store_user};
 use crate::progress::Progress;
 use crate::store::history;
 
@@ -95,19 +96,19 @@ pub(super) async fn assign(machine: &Machine, progress: &mut Progress) -> Result
     let name = &machine.name;
     let mut host = Host::open_control_plane()?;
     let client = setup::own_api_server(&host, progress).await?;
-    host.cluster = Cluster::fetch(&client).await?;
+    host.cluster = ClusterRecord::fetch(&client).await?;
     let is_tainted = machine.control_plane && host.cluster.config.taint_control_planes;
     if machine.control_plane {
         if let (Some(claim), _) = claims::find(&client, name).await? {
             claim.delete(&client).await?;
         }
         progress.until("Updating the Node", async || mark(&client, name, is_tainted).await).await?;
-        let add = |cluster: &mut Cluster| {
+        let add = |cluster: &mut ClusterRecord| {
             cluster.control_planes.retain(|one| one.name != *name);
             cluster.control_planes.push(machine.clone());
             Ok(())
         };
-        return Cluster::update(&client, add).await.map(drop);
+        return ClusterRecord::update(&client, add).await.map(drop);
     }
     let member = host.cluster.store_members().find(|member| member.name == *name).cloned();
     if let Some(member) = member {

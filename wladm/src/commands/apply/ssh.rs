@@ -15,7 +15,7 @@ use super::released;
 use super::remote::{Envelope, FORMAT, Request};
 use super::session::Session;
 use super::shell::{Shell, Ssh, Unreachable};
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::{ClusterView, HostState};
@@ -237,7 +237,7 @@ impl Hosts for SshHosts<'_> {
         self.send_with_files(host, request, &[]).await
     }
 
-    async fn kubeconfig(&self, cluster: &Cluster) -> Option<UserKubeconfig> {
+    async fn kubeconfig(&self, cluster: &ClusterRecord) -> Option<UserKubeconfig> {
         Some(UserKubeconfig::observe(self.kubeconfig?, cluster).await)
     }
 
@@ -283,7 +283,7 @@ impl<'a> Connection<'a> {
     }
 
     /// The host's copy of the record, of which a helper of the first 0.3.0 sends too little.
-    async fn record(&self) -> Result<Cluster> {
+    async fn record(&self) -> Result<ClusterRecord> {
         let json = self.shell.run(r"echo; tr -d '\n' </etc/windlass/cluster.json", "", &[]).await?;
         record::FORMAT.decode(json.as_bytes(), "the host's cluster.json")
     }

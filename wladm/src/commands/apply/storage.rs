@@ -12,10 +12,11 @@ use crate::commands::model::{observe, quorum};
 use crate::commands::{reset, setup};
 use crate::config::Component;
 use crate::node::data_move::{self, DataMove};
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::runtime::{self, Containerd};
 use crate::node::settings::HostSettings;
-use crate::node::{self, Host, preflight, services};
+use crate::node::{self, preflight, services};
 use crate::progress::{Progress, Timeout};
 
 /// On a control plane, since a worker may not read budgets: waits until they allow all pods of `node` to stop.
@@ -153,7 +154,7 @@ async fn stop_and_copy(host: &Host, wanted: &HostSettings, progress: &mut Progre
     }
     DataMove::default().save(host)?;
     // An interrupted run has removed containerd only after the pods had stopped.
-    let has_runtime = Containerd::of(host).is_none()
+    let has_runtime = Containerd::on(host).is_none()
         || host.supervisor.observe()?.iter().any(|one| one.name == services::CONTAINERD);
     if has_runtime && !host.settings.witness {
         runtime::stop_pods(host, progress.timeout()).await?;

@@ -10,7 +10,7 @@ use crate::commands::model::kubeconfig::UserKubeconfig;
 use crate::commands::model::observed::{
     ClusterView, ControlPlaneView, HostState, Member, NodeView, Observed, ReleaseState, ServiceView,
 };
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::health::host_report::HostReport;
 use crate::machine::Machine;
 
@@ -44,7 +44,7 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
                 unready: (condition == "unready").then(String::new),
                 ..ServiceView::default()
             }],
-            config: (condition != "stale").then(Config::default),
+            config: (condition != "stale").then(ClusterConfig::default),
             release: match condition {
                 "old" => ReleaseState::Other,
                 "newer" => ReleaseState::Newer,

@@ -10,7 +10,7 @@ use crate::commands::model::labels::NodeMetadata;
 use crate::commands::model::observed::Observed;
 use crate::commands::model::{Change, spec};
 use crate::commands::support::redact;
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::node::settings::HostSettings;
 use crate::text::comma_separated;
 
@@ -27,7 +27,7 @@ pub(super) fn of(step: &Step<'_>, file: &ClusterFile, observed: &Observed) -> Ve
     let stored = view.map(|view| view.record.config.clone()).unwrap_or_default();
     let present = member.map(|member| member.settings.clone()).unwrap_or_default();
 
-    let config = |from: &Config, to: &Config| changes("", &json!(from), &json!(to));
+    let config = |from: &ClusterConfig, to: &ClusterConfig| changes("", &json!(from), &json!(to));
     let settings = |part: fn(&HostSettings) -> Value| changes("", &part(&present), &part(&host.settings()));
     let mut machine = vec![format!("ssh: {}", host.destination())];
     let addresses = member.map_or_else(|| host.addresses().collect(), |member| member.addresses.clone());

@@ -12,7 +12,7 @@ use crate::backups::volumes::copies::{self, Index};
 use crate::backups::{archive, space};
 use crate::config::{BuiltIn, S3Url};
 use crate::health::backups::{Series, printable};
-use crate::node::Host;
+use crate::node::host::Host;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Row {

@@ -17,7 +17,7 @@ use crate::backups::store_binary::StoreBinary;
 use crate::backups::volumes::{self, Transfers};
 use crate::backups::{local_data, save};
 use crate::config::S3Url;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
 use crate::volume_move::backup_stop::BackupStop;

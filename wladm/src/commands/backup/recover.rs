@@ -20,7 +20,7 @@ use crate::backups::volumes::volume::{self, Volume};
 use crate::backups::volumes::{Transfers, read_sections};
 use crate::commands::prompt;
 use crate::health::backups::printable;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 use crate::text::age;

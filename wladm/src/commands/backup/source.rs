@@ -11,7 +11,7 @@ use crate::backups::encryption::Identities;
 use crate::backups::reserve::Reserve;
 use crate::backups::s3::{self, Bucket};
 use crate::config::{S3Config, S3Url, read_text};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::suggestion::quote;
 use crate::text::Text;
 

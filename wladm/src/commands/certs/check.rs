@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use jiff::Timestamp;
 
 use crate::commands::model::certificates::{self, HostCertificate};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::rotation::{Phase, Rotation};
 use crate::suggestion::suggest;
 
@@ -72,7 +72,7 @@ mod tests {
     fn expired_unreadable_and_foreign_certificates_are_problems() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let host = Host::example(root.path());
-        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
         let after =
             |days: i64| Inventory::of(&host, Timestamp::now() + SignedDuration::from_hours(24 * days));
         let late = after(300);

@@ -9,9 +9,9 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::agent::certs::api_servers;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::config::{BuiltIn, Component};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::keys::{ENCRYPTION, Keys};
 use crate::progress::Progress;
 
@@ -20,7 +20,7 @@ const PAGE_SIZE: i64 = 100;
 const MAX_CONCURRENT_WRITES: usize = 16;
 
 /// Fails unless the API servers use wladm's encryption key.
-pub(super) fn ensure_managed(cluster: &Cluster) -> Result<()> {
+pub(super) fn ensure_managed(cluster: &ClusterRecord) -> Result<()> {
     ensure!(cluster.config.has(BuiltIn::SecretsEncryption), "the configuration disables secrets-encryption");
     ensure!(
         cluster.config.extra_flag(Component::Apiserver, "encryption-provider-config").is_none(),
@@ -33,7 +33,7 @@ pub(super) fn ensure_managed(cluster: &Cluster) -> Result<()> {
 pub(super) async fn behind(
     host: &Host,
     keys: &Keys,
-    cluster: &Cluster,
+    cluster: &ClusterRecord,
 ) -> Result<Vec<(String, &'static str)>> {
     let (hash, mut behind) = (crate::text::hex(&Sha256::digest(keys.file(ENCRYPTION)?)), Vec::new());
     for machine in &cluster.control_planes {

@@ -4,7 +4,8 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::agent::certs::renew::ensure_identity;
-use crate::node::{self, Host, leaves};
+use crate::node::host::Host;
+use crate::node::{self, leaves};
 use crate::progress::{Progress, Timeout};
 
 /// Flags of `wladm certs renew`.

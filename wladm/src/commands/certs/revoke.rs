@@ -14,11 +14,12 @@ use tokio::time::sleep;
 
 use crate::agent::certs::{api_servers, issued};
 use crate::cluster::claims;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::revocations::{self, Revocation};
 use crate::config;
 use crate::machine::Machine;
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::pki::certificate::Certificate;
 use crate::pki::keys::CLUSTER_CA;
 use crate::progress::{Progress, Timeout};
@@ -64,7 +65,7 @@ pub(super) async fn run(args: &RevokeArgs) -> Result<()> {
         _ => Revocation { user: args.user.clone().unwrap_or_default(), ..Revocation::default() },
     };
     let client = host.connect().await?;
-    host.cluster = progress.step("Reading the cluster's record", Cluster::fetch(&client)).await?;
+    host.cluster = progress.step("Reading the cluster's record", ClusterRecord::fetch(&client)).await?;
     let node = entry.user.strip_prefix(NODE_PREFIX).filter(|_| entry.public_key.is_none());
     let mut entries = node.map_or_else(|| vec![entry.clone()], |node| node_entries(&host.cluster, node));
     let problems = if args.undo {
@@ -181,7 +182,7 @@ async fn delete_csrs(client: &Client, entries: &[Revocation]) -> Result<()> {
 
 /// The entries for a node's kubelet and, if it can have a certificate, its ingress proxy. A worker may have requested
 /// one under an earlier configuration.
-pub(crate) fn node_entries(cluster: &Cluster, name: &str) -> Vec<Revocation> {
+pub(crate) fn node_entries(cluster: &ClusterRecord, name: &str) -> Vec<Revocation> {
     let mut entries = vec![Revocation::node(name)];
     let is_worker = cluster.control_planes.iter().all(|one| one.name != name);
     if is_worker || crate::node::ingress::proxy_nodes(cluster).contains(name) {
@@ -218,7 +219,7 @@ fn check(host: &Host, entry: &Revocation, force: bool) -> Result<()> {
             )
         };
         ensure!(
-            leaf.read(host)?[0].pin()? != *key,
+            leaf.chain(host)?[0].pin()? != *key,
             "this host uses that key as {}.key: keep a copy of the certificate, run `wladm certs renew --new-keys`, \
              and revoke the copy",
             leaf.name
@@ -319,7 +320,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::example(root.path());
         let keys = Keys::create(&host.path(PKI)).unwrap();
-        leaves::sign_all(&host, &keys).unwrap();
+        leaves::issue_all(&host, &keys).unwrap();
         let by_name =
             |user: &str| check(&host, &Revocation { user: user.to_owned(), ..Revocation::default() }, true);
         for user in

@@ -13,10 +13,10 @@ use tokio::time::{sleep, timeout};
 
 use super::reencrypt;
 use crate::agent::certs::{api_servers, report};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::{self, NAMESPACE, shared_keys};
 use crate::machine::PKI;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::keys::Keys;
 use crate::pki::rotation::Phase;
 use crate::pki::shared_key::SharedKey;
@@ -69,7 +69,7 @@ struct RotationRun<'a> {
 struct ClusterState {
     client: Client,
     keys: Keys,
-    cluster: Cluster,
+    cluster: ClusterRecord,
     nodes: Vec<Node>,
 }
 
@@ -172,7 +172,7 @@ impl RotationRun<'_> {
 
 /// Fails if a control plane's release predates the sealing key's rotation, which came with the revocation list. Its
 /// agent would never report the staged key, and so stall every rotation.
-async fn ensure_upgraded(host: &Host, cluster: &Cluster) -> Result<()> {
+async fn ensure_upgraded(host: &Host, cluster: &ClusterRecord) -> Result<()> {
     for machine in &cluster.control_planes {
         let name = &machine.name;
         let metric = api_servers::metric(host, machine, super::revoke::METRIC)
@@ -186,7 +186,7 @@ async fn ensure_upgraded(host: &Host, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn check_skipped(names: &[String], cluster: &Cluster, nodes: &[Node]) -> Result<()> {
+fn check_skipped(names: &[String], cluster: &ClusterRecord, nodes: &[Node]) -> Result<()> {
     for name in names {
         let node = nodes.iter().find(|node| node.name() == name);
         let is_control_plane = cluster.store_members().any(|one| one.name == *name);
@@ -203,7 +203,7 @@ fn check_skipped(names: &[String], cluster: &Cluster, nodes: &[Node]) -> Result<
 fn behind(
     rotation: SharedKey,
     keys: &Keys,
-    cluster: &Cluster,
+    cluster: &ClusterRecord,
     nodes: &[Node],
 ) -> Result<BTreeMap<String, &'static str>> {
     let mut behind: BTreeMap<_, _> =

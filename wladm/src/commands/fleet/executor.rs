@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use jiff::Timestamp;
 
 use crate::agent::orders::started;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::operation::{self, Lock};
 use crate::orders::action::{self, Action};
 use crate::orders::order::{Order, State};

@@ -17,11 +17,12 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use self::coordinator::Coordinator;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::model::{observe, quorum};
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::files;
 use crate::format::Format;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::orders::action::{Action, Running};
 use crate::orders::staging::Source;
@@ -45,8 +46,8 @@ pub struct FleetArgs {
 /// A change of configuration that has not reached all hosts, so that a repeated run can still undo it.
 #[derive(Serialize, Deserialize)]
 struct Journal {
-    from: Config,
-    to: Config,
+    from: ClusterConfig,
+    to: ClusterConfig,
 }
 
 impl JournalFile for Journal {
@@ -57,7 +58,7 @@ impl JournalFile for Journal {
 
 impl Journal {
     /// Only a repetition resumes `unfinished`: that rollout may have been completed in another way long ago.
-    fn resume_or_begin(unfinished: Option<Self>, stored: Config, to: Config) -> Self {
+    fn resume_or_begin(unfinished: Option<Self>, stored: ClusterConfig, to: ClusterConfig) -> Self {
         let resumed = unfinished.filter(|journal| journal.to == stored && to == stored);
         resumed.unwrap_or(Self { from: stored, to })
     }
@@ -107,11 +108,12 @@ pub(crate) async fn roll_back(args: &FleetArgs, timeout: Timeout) -> Result<()> 
 }
 
 /// Brings all hosts in line with `new`, or else with the stored configuration.
-pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Timeout) -> Result<()> {
+pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, timeout: Timeout) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
     let stored = coordinator.host.cluster.config.clone();
     let to = new.unwrap_or_else(|| stored.clone());
     to.validate_change(&stored)?;
+    ensure_hosts_can_read(&coordinator.host, &to).await?;
 
     // `wladm apply` has made this check, and also knows the hosts that have yet to join.
     if to != stored && !crate::operation::is_nested() {
@@ -134,7 +136,7 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     let journal = Journal::resume_or_begin(Journal::find(&coordinator.host)?, stored, to);
     journal.save(&coordinator.host)?;
 
-    let action = |config: &Config| Action::Configure { config: Some(Box::new(config.clone())) };
+    let action = |config: &ClusterConfig| Action::Configure { config: Some(Box::new(config.clone())) };
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
     // No host could test the new pod network on its own turn.
     let is_complete = summary.failure.is_none() && summary.skipped.is_empty() && args.skip.is_empty();
@@ -148,7 +150,7 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
         has_failed = true;
     }
     if let Some((failed, error)) = summary.rollback_cause().cloned() {
-        let stored = async { Cluster::fetch(&coordinator.host.connect().await?).await }.await;
+        let stored = async { ClusterRecord::fetch(&coordinator.host.connect().await?).await }.await;
         let context =
             || format!("{} failed: {error}\nThe earlier configuration cannot be restored", failed.name);
         if stored.with_context(context)?.config != journal.from {
@@ -158,11 +160,11 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
             let own = &coordinator.host;
             if quorum::ensure_can_restart(&observe::control_planes(own).await, &own.machine.name).is_err() {
                 // The failed host's member must return before this one restarts.
-                let revert = |cluster: &mut Cluster| {
+                let revert = |cluster: &mut ClusterRecord| {
                     cluster.config = journal.from.clone();
                     Ok(())
                 };
-                Cluster::update(&own.connect().await?, revert).await?;
+                ClusterRecord::update(&own.connect().await?, revert).await?;
                 hosts.reverse();
             }
             hosts.extend(summary.changed.iter().skip(1).rev().cloned());
@@ -177,13 +179,26 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     coordinator.close(&summary, "configured").await
 }
 
+/// Fails if `new` adds a field to the configuration of `host` that another host's release cannot read.
+pub(crate) async fn ensure_hosts_can_read(host: &Host, new: &ClusterConfig) -> Result<()> {
+    if new.added_fields(&host.cluster.config).next().is_none() {
+        return Ok(());
+    }
+
+    let view = observe::cluster(host).await;
+    if let Some(error) = &view.error {
+        bail!("cannot read the hosts' releases: {error}");
+    }
+    new.ensure_hosts_can_read(&host.cluster.config, view.releases())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_stale_journal_is_not_the_rollback_target_of_another_change() {
-        let config = |name: &str| Config { name: name.to_owned(), ..Config::default() };
+        let config = |name: &str| ClusterConfig { name: name.to_owned(), ..ClusterConfig::default() };
         for (stored, to, expected) in [("b", "b", "a"), ("b", "c", "b"), ("c", "c", "c")] {
             let unfinished = Journal { from: config("a"), to: config("b") };
             let journal = Journal::resume_or_begin(Some(unfinished), config(stored), config(to));

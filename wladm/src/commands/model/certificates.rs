@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::observed::Member;
 use super::{Change, Difference, Repair};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::leaves::{self, KUBELET_CLIENT, RenewalReason};
 use crate::pki::certificate::Certificate;
 use crate::pki::keys::{CAS, CLUSTER_CA};
@@ -55,7 +55,7 @@ pub(crate) fn of_host(host: &Host, now: Timestamp) -> Vec<HostCertificate> {
         }
     }
     for leaf in leaves::required_by(host) {
-        let own = match leaf.read(host) {
+        let own = match leaf.chain(host) {
             Ok(mut chain) => chain.swap_remove(0),
             Err(error) => {
                 all.push(HostCertificate::unreadable(leaf.name, &error));

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::labels::NodeMetadata;
-use crate::config::{self, Config};
+use crate::config::{self, ClusterConfig};
 use crate::network::is_dns_name;
 use crate::node::settings::{HostSettings, Label, Taint};
 use crate::text::Text;
@@ -26,8 +26,11 @@ pub(crate) struct ClusterFile {
     #[serde(rename = "kind")]
     _kind: IgnoredAny,
     #[serde(default)]
-    pub config: Config,
+    pub config: ClusterConfig,
     pub hosts: Vec<HostSpec>,
+    /// Whether `config` leaves the pod and Service ranges to the first control plane.
+    #[serde(skip)]
+    pub omits_ranges: bool,
 }
 
 /// An entry of `hosts`.
@@ -77,6 +80,15 @@ impl ClusterFile {
             .with_context(|| format!("cannot use {}", path.display()))
     }
 
+    /// The file's configuration, with the default ranges of `stored` in place of omitted ones.
+    pub(crate) fn config_beside(&self, stored: &ClusterConfig) -> ClusterConfig {
+        let mut config = self.config.clone();
+        if self.omits_ranges {
+            config.adopt_default_ranges(stored);
+        }
+        config
+    }
+
     pub(crate) fn host(&self, name: &str) -> Option<&HostSpec> {
         self.hosts.iter().find(|host| host.name == name)
     }
@@ -96,7 +108,8 @@ impl ClusterFile {
 
     pub(crate) fn parse(text: &str, directory: &Path) -> Result<Self> {
         let mut file: Self = config::document::decode_kind(text, KIND)?;
-        let default = Config::default();
+        file.omits_ranges = !config::default_ranges::gives_ranges(text, "/config");
+        let default = ClusterConfig::default();
         let has_header = file.config.api_version == default.api_version && file.config.kind == default.kind;
         ensure!(has_header, "config has another apiVersion or kind than a ClusterConfig: leave both out");
         for host in file.hosts.iter().filter(|host| host.is_control_plane()) {
@@ -173,7 +186,7 @@ impl HostSpec {
     }
 
     /// The address in `ssh`, if `extraSANs` has it too: the user then reaches the API server there.
-    pub(crate) fn implied_public_address(&self, config: &Config) -> Option<IpAddr> {
+    pub(crate) fn implied_public_address(&self, config: &ClusterConfig) -> Option<IpAddr> {
         let host = self.ssh.as_ref()?.trim_start_matches("ssh://").rsplit('@').next()?;
         let address = host
             .parse::<SocketAddr>()
@@ -185,7 +198,7 @@ impl HostSpec {
             .then_some(address)
     }
 
-    fn validate(&self, config: &Config) -> Result<()> {
+    fn validate(&self, config: &ClusterConfig) -> Result<()> {
         ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
         let ssh = self.destination();
         let is_word = !ssh.is_empty() && !ssh.starts_with('-') && ssh.chars().all(|c| c.is_ascii_graphic());

@@ -17,10 +17,10 @@ use super::file::{ClusterFile, HostSpec, State};
 use super::kubeconfig::UserKubeconfig;
 use super::observed::{Member, Observed};
 use super::{Change, Difference, spec};
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
 use crate::files;
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::keys::digest;
 
 const PATH: &str = "/etc/windlass/first-run.json";
@@ -110,7 +110,7 @@ pub(crate) fn doubts(file: &ClusterFile, observed: &Observed) -> Vec<String> {
 }
 
 /// Where an earlier cluster's data outlasts a reset of `host`, or a new operating system on it.
-pub(crate) fn data_directories(config: &Config, host: &HostSpec) -> Vec<PathBuf> {
+pub(crate) fn data_directories(config: &ClusterConfig, host: &HostSpec) -> Vec<PathBuf> {
     let volumes =
         config.extra_flag(Component::Kubelet, "local-volume-dir").unwrap_or(defaults::path::VOLUMES);
     let mut directories =
@@ -138,7 +138,8 @@ pub(super) fn start_over(file: &ClusterFile, observed: &Observed) -> Option<Vec<
     let members =
         Vec::from_iter(file.hosts.iter().filter_map(|host| Some((host, observed.member(&host.name)?))));
     let stored = &view.record.config;
-    let wanted = Config { public_addresses: stored.public_addresses.clone(), ..file.config.clone() };
+    let wanted =
+        ClusterConfig { public_addresses: stored.public_addresses.clone(), ..file.config_beside(stored) };
     let cannot_follow = |(host, member): &(&HostSpec, &Member)| {
         member.name != host.name
             || !host.addresses().all(|address| member.addresses.contains(&address))

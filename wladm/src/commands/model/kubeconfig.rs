@@ -14,7 +14,7 @@ use super::file::ClusterFile;
 use super::observed::Observed;
 use super::{Difference, Repair};
 use crate::cluster::connect;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::pki::PemPair;
 use crate::pki::certificate::Certificate;
 
@@ -44,12 +44,12 @@ pub(crate) enum UserKubeconfig {
 
 impl UserKubeconfig {
     /// Reads the file, and tries it if it is for `cluster`.
-    pub(crate) async fn observe(path: &Path, cluster: &Cluster) -> Self {
+    pub(crate) async fn observe(path: &Path, cluster: &ClusterRecord) -> Self {
         let has_content = path.metadata().is_ok_and(|found| !found.is_file() || found.len() > 0);
         if has_content { Self::read(path, cluster).await.unwrap_or(Self::Foreign) } else { Self::Missing }
     }
 
-    async fn read(path: &Path, cluster: &Cluster) -> Result<Self> {
+    async fn read(path: &Path, cluster: &ClusterRecord) -> Result<Self> {
         let config = client::Config { protocol: Protocol::Rest, ..Kubeconfig::read(path)?.config(None)? };
         let trusted = pins(&config.ca);
         let cas = pins(cluster.ca.as_bytes());
@@ -153,7 +153,7 @@ fn before_creation(file: &ClusterFile, observed: &Observed) -> Option<Difference
     Some(Difference::fault("ClusterMayExist", cause, remedy).with(Repair::Reject))
 }
 
-fn is_address_of(server: &str, cluster: &Cluster) -> bool {
+fn is_address_of(server: &str, cluster: &ClusterRecord) -> bool {
     let host = host_of(server);
     let private = cluster.control_planes.iter().map(|machine| &machine.address);
     cluster.shared_api_names().contains(&host)
@@ -166,7 +166,7 @@ fn host_of(server: &str) -> String {
 }
 
 /// Whether `server` is a load balancer or a tunnel, and not one control plane.
-fn is_users_choice(server: &str, cluster: &Cluster) -> bool {
+fn is_users_choice(server: &str, cluster: &ClusterRecord) -> bool {
     let host = host_of(server);
     let Ok(address) = host.parse::<std::net::IpAddr>() else { return true };
     cluster.shared_api_names().contains(&host)

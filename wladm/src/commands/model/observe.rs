@@ -19,7 +19,7 @@ use super::observed::{
     ClusterView, ControlPlaneView, Member, NOT_INSTALLED, NodeView, ReleaseState, ServiceView,
 };
 use crate::cluster::claims::{self, NodeIdentity};
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::cluster::{self, connect};
 use crate::commands::{addons, backup};
 use crate::config::Component;
@@ -29,12 +29,13 @@ use crate::machine::{API_PORT, Machine};
 use crate::network::readyz;
 use crate::node::data_directory::DataDirectory;
 use crate::node::data_move::DataMove;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::members::{self, Store};
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::ServiceHealth;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Host, Service, address, data_links, leaves, release, services};
+use crate::node::{Service, address, data_links, leaves, release, services};
 use crate::orders::action::Running;
 use crate::orders::staging::Manifest;
 use crate::store::history::{LocalHistory, exchange};
@@ -57,12 +58,12 @@ pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
     for (cause, remedy) in data_links::missing_disks(host) {
         failures.push(Failure::new("DataDiskMissing", cause, remedy));
     }
-    for problem in address::problems(host)? {
+    for problem in address::diagnose(host)? {
         let (cause, remedy) = problem.split_once(": ").expect("a problem ends with its remedy");
         failures.push(Failure::new("AddressChanged", cause, remedy));
     }
     let agent_log = format!("see {}", host.supervisor.log(services::AGENT));
-    if Containerd::of(host).is_some_and(Containerd::runs_replaced_binary) {
+    if Containerd::on(host).is_some_and(Containerd::runs_replaced_binary) {
         failures.push(Failure::new(
             "RuntimeReplaced",
             "the running containerd is not the installed one, and may be unable to start pods",
@@ -74,7 +75,7 @@ pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
         Vec::new()
     });
     let running = host.supervisor.observe()?;
-    let probes = services::all(host).into_iter().map(|one| service(host, one.name, &installed, &running));
+    let probes = services::desired(host).into_iter().map(|one| service(host, one.name, &installed, &running));
     let (services, checks) = tokio::join!(join_all(probes), socket::request(host));
     let checks = checks.unwrap_or_else(|error| {
         failures.push(Failure::new("AgentSilent", format!("{error:#}"), agent_log));
@@ -134,8 +135,8 @@ pub(crate) async fn cluster(host: &Host) -> ClusterView {
     let mut stray_members = Vec::new();
     if host.machine.control_plane
         && view.error.is_none()
-        && let Ok(store) = Store::open(host, None).await
-        && let Ok(record) = async { Cluster::fetch(&host.connect().await?).await }.await
+        && let Ok(store) = Store::connect(host, None).await
+        && let Ok(record) = async { ClusterRecord::fetch(&host.connect().await?).await }.await
     {
         stray_members = store.strays(&record);
     }
@@ -217,7 +218,7 @@ fn release_state(host: &Host, wanted: Option<&Manifest>) -> Result<ReleaseState>
 
 async fn read_api(host: &Host) -> Result<ClusterView> {
     let client = host.connect().await?;
-    let mut view = ClusterView { record: Cluster::fetch(&client).await?, ..ClusterView::default() };
+    let mut view = ClusterView { record: ClusterRecord::fetch(&client).await?, ..ClusterView::default() };
     if !host.machine.control_plane {
         let own = client.api::<Node>().get(&Key::new("", &host.machine.name)).await?;
         view.nodes = nodes(host, own.as_slice());

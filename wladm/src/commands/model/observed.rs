@@ -14,12 +14,13 @@ use super::first_run::FirstRun;
 use super::kubeconfig::UserKubeconfig;
 use super::labels::NodeMetadata;
 use super::served::ServedCertificate;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::addons;
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
 use crate::health::host_report::HostReport;
 use crate::health::{Check, Failure, Report};
 use crate::node::members::StrayMember;
+use crate::node::release;
 use crate::node::settings::HostSettings;
 use crate::node::supervisor::fence::Fence;
 use crate::store::history::survey::Side;
@@ -61,7 +62,7 @@ pub(crate) struct Member {
     pub cas: Vec<String>,
     pub settings: HostSettings,
     /// The configuration that its services run with, together with `settings`; `None` if they may lack either.
-    pub config: Option<Config>,
+    pub config: Option<ClusterConfig>,
     /// Whether `init` or `join` has yet to succeed.
     pub is_unfinished: bool,
     /// Whether a change of its data directory or snapshotter has begun and not ended.
@@ -117,7 +118,7 @@ pub(crate) struct ClusterView {
     pub time: Timestamp,
     /// Why the API could not be read. `record` is then the observer's copy, and there are no `nodes`.
     pub error: Option<String>,
-    pub record: Cluster,
+    pub record: ClusterRecord,
     /// With the witnesses.
     pub control_planes: Vec<ControlPlaneView>,
     /// The store's members that the record lacks.
@@ -220,6 +221,17 @@ impl Member {
 }
 
 impl ClusterView {
+    /// Each node and witness, with the release that its agent reports. That is empty without a report.
+    pub(crate) fn releases(&self) -> impl Iterator<Item = (&str, Vec<u64>)> {
+        let nodes = self.nodes.iter().map(|(name, node)| (name, node.report.as_ref()));
+        let witnesses = self.record.witnesses.iter().map(|witness| &witness.name);
+        let witnesses = witnesses.map(|name| (name, self.witness_reports.get(name)));
+
+        nodes.chain(witnesses).map(|(name, report)| {
+            (name.as_str(), report.map(|report| release::version(&report.release)).unwrap_or_default())
+        })
+    }
+
     /// Roles come from the record: a worker can label its own Node.
     pub(crate) fn has_store(&self, name: &str) -> bool {
         self.record.store_members().any(|one| one.name == name)

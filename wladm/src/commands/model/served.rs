@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::certificates::OVERDUE_DIVISOR;
 use super::{Difference, Severity};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::health::backups::printable;
 use crate::node::ingress::default_certificate;
 use crate::pki::certificate::Certificate;
@@ -33,7 +33,7 @@ pub(crate) struct ServedCertificate {
 }
 
 /// Leaves out a missing or malformed certificate, which the ingress controller reports.
-pub(super) async fn read(client: &Client, cluster: &Cluster) -> Result<Vec<ServedCertificate>> {
+pub(super) async fn read(client: &Client, cluster: &ClusterRecord) -> Result<Vec<ServedCertificate>> {
     let gateways = Target {
         group: "gateway.networking.k8s.io".to_owned(),
         version: "v1".to_owned(),
@@ -92,7 +92,7 @@ pub(super) fn secrets_of(kind: &str, object: &Value) -> Vec<(Key, String)> {
 
 impl ServedCertificate {
     /// Only the default certificate can make the cluster unhealthy. Any other is written by a namespace's editors.
-    pub(super) fn difference(&self, cluster: &Cluster, now: Timestamp) -> Option<Difference> {
+    pub(super) fn difference(&self, cluster: &ClusterRecord, now: Timestamp) -> Option<Difference> {
         let problem = self.problem(now)?;
         let severity =
             if self.secret == default_certificate(cluster) { problem.severity } else { Severity::Drift };

@@ -22,7 +22,7 @@ use super::Difference;
 use crate::agent::held_addresses;
 use crate::cluster::{self, ingress};
 use crate::health::backups::printable;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::PAUSE_IMAGE;
 use crate::text::comma_separated;
 

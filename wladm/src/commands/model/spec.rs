@@ -9,7 +9,7 @@ use super::file::{ClusterFile, HostSpec, State};
 use super::first_run::{self, FirstRun};
 use super::observed::{ClusterView, HostState, Member, Observed, ReleaseState};
 use super::{Change, Difference, Repair};
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::text::comma_separated;
 
 const ONCE_ABSENT: &str = "run `wladm apply` once with `state: absent` for it";
@@ -46,9 +46,10 @@ pub(crate) fn leader<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&
 
 /// The file's configuration. The first 0.3.0 rejects `publicAddresses`, so an implied address is added only where the
 /// cluster has that field, and a node's own address is not added at all.
-pub(crate) fn config(file: &ClusterFile, observed: &Observed) -> Config {
+pub(crate) fn config(file: &ClusterFile, observed: &Observed) -> ClusterConfig {
     let mut config = file.config.clone();
     if let Some(record) = observed.cluster.as_ref().map(|view| &view.record) {
+        config = file.config_beside(&record.config);
         for host in file
             .hosts
             .iter()
@@ -67,7 +68,7 @@ pub(crate) fn config(file: &ClusterFile, observed: &Observed) -> Config {
 }
 
 /// The configuration for [`Change::Configure`]: the file's, but the ingress does not move before its nodes have joined.
-pub(crate) fn config_before_joins(file: &ClusterFile, observed: &Observed) -> Config {
+pub(crate) fn config_before_joins(file: &ClusterFile, observed: &Observed) -> ClusterConfig {
     let mut config = config(file, observed);
     let nodes = config.ingress.clone().unwrap_or_default().nodes;
     let is_awaited = |host: &HostSpec| {
@@ -102,7 +103,7 @@ pub(super) fn differences(file: &ClusterFile, observed: &Observed) -> Vec<Differ
         ));
     }
     let Some(stored) = observed.cluster.as_ref().map(|view| &view.record.config) else { return found };
-    if let Err(error) = file.config.validate_change(stored) {
+    if let Err(error) = file.config_beside(stored).validate_change(stored) {
         found.push(conflict(
             "FixedSetting",
             format!("config: {error:#}"),
@@ -348,7 +349,7 @@ fn conflict(reason: &str, cause: impl Into<String>, remedy: impl Into<String>) -
 }
 
 /// The names alone, since values may be passwords.
-fn changed_fields(from: &Config, to: &Config) -> Vec<String> {
+fn changed_fields(from: &ClusterConfig, to: &ClusterConfig) -> Vec<String> {
     let (from, to) = (json!(from), json!(to));
     let names = BTreeSet::from_iter(
         [&from, &to].into_iter().filter_map(|one| one.as_object()).flat_map(|one| one.keys()),

@@ -12,8 +12,9 @@ use crate::health::host_report::HostReport;
 use crate::health::{Check, Outcome};
 use crate::machine::Machine;
 use crate::machine::PKI;
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Host, leaves};
 use crate::pki::keys::Keys;
 use crate::store::history::survey::Side;
 
@@ -197,7 +198,7 @@ fn a_workers_expired_certificate_is_named_instead_of_its_effects() {
     let root = tempfile::tempdir().unwrap();
     let mut host = Host::example(root.path());
     host.machine.control_plane = false;
-    leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+    leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
     let after = |days: i64| Member {
         certificates: certificates::of_host(&host, Timestamp::now() + SignedDuration::from_hours(24 * days)),
         ..Member::default()

@@ -12,10 +12,11 @@ pub use self::compat::{NodeCommand, run};
 use super::drain;
 use super::model::{observe, quorum};
 use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::{self, claims};
+pub use crate::compat::host::is_removed;
 use crate::machine::Machine;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::members::Store;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
@@ -94,13 +95,14 @@ async fn remove(name: String, force: bool, move_volumes: bool, timeout: Timeout)
     ensure!(name != host.machine.name, "{name} is this host: run this on another control plane");
     let mut progress = Progress::new(timeout);
     let client = super::setup::own_api_server(&host, &mut progress).await?;
-    host.cluster = Cluster::fetch(&client).await?;
+    host.cluster = ClusterRecord::fetch(&client).await?;
     let node = client.api::<Node>().get(&Key::new("", &name)).await?;
     let control_plane = host.cluster.store_members().find(|one| one.name == name);
     // A host that got its certificate and never registered has only a claim.
     let (claim, _) = claims::find(&client, &name).await?;
-    let store = Store::open(&host, None).await?;
-    let stray = store.strays(&Cluster::fetch(&client).await?).into_iter().find(|member| member.name == name);
+    let store = Store::connect(&host, None).await?;
+    let stray =
+        store.strays(&ClusterRecord::fetch(&client).await?).into_iter().find(|member| member.name == name);
     ensure!(
         force || stray.is_none(),
         "the store has a member {name} that the cluster's record lacks: to remove it, add --force"
@@ -180,15 +182,15 @@ pub(crate) async fn remove_control_plane(
     rest.cluster.control_planes.retain(|one| one != machine);
     rest.cluster.witnesses.retain(|one| one != machine);
     progress
-        .step("Removing the store member", async { Store::open(&rest, None).await?.remove(machine).await })
+        .step("Removing the store member", async { Store::connect(&rest, None).await?.remove(machine).await })
         .await?;
-    let forget = |cluster: &mut Cluster| {
+    let forget = |cluster: &mut ClusterRecord| {
         cluster.control_planes.retain(|one| one != machine);
         cluster.witnesses.retain(|one| one != machine);
         Ok(())
     };
     // The member may have been the leader.
-    let update = async || Cluster::update(&rest.connect().await?, forget).await;
+    let update = async || ClusterRecord::update(&rest.connect().await?, forget).await;
     progress.until("Updating the cluster's record", update).await?;
     if host.cluster.is_witness(&machine.name) {
         cluster::witness::delete_reports(&rest.connect().await?, &machine.name).await?;
@@ -198,10 +200,10 @@ pub(crate) async fn remove_control_plane(
 
 /// Whether `wladm node remove` has taken out this control plane: the others reject its certificate, and their store
 /// has no member for it.
-pub async fn is_removed(host: &Host) -> bool {
+pub(crate) async fn has_left(host: &Host) -> bool {
     let mut rest = host.clone();
     rest.cluster.control_planes.retain(|one| *one != host.machine);
-    let Ok(store) = Store::open(&rest, None).await else { return false };
+    let Ok(store) = Store::connect(&rest, None).await else { return false };
     let is_unauthorized =
         |error: anyhow::Error| error.downcast_ref().and_then(client::Error::code) == Some(401);
     store.member(&host.machine).is_none() && rest.connect().await.is_err_and(is_unauthorized)

@@ -19,10 +19,11 @@ use super::setup;
 use crate::config::Component;
 use crate::files::mount_points;
 use crate::machine::{self, ETC, STORE_DATA};
+use crate::node::host::Host;
 use crate::node::release;
 use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use crate::node::supervisor::Supervisor;
-use crate::node::{self, Host, data_links, leaves, pod_traces, services};
+use crate::node::{self, data_links, leaves, pod_traces, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::{cluster, command, files};
@@ -146,7 +147,7 @@ async fn stop_node(host: &Host, args: &ResetArgs, progress: &mut Progress) -> Re
     let has_runtime = || -> Result<bool> {
         let is_running =
             supervisor.observe()?.iter().any(|service| service.name == services::CONTAINERD && service.is_up);
-        Ok(is_running || Containerd::of(host).is_none() && !host.settings.witness)
+        Ok(is_running || Containerd::on(host).is_none() && !host.settings.witness)
     };
 
     if !args.force && has_runtime()? {
@@ -177,7 +178,7 @@ fn own_directories(host: Option<&Host>, supervisor: Supervisor) -> Vec<PathBuf> 
         node::ingress::PROXY.directory,
         node::store_user::DIRECTORY,
     ];
-    directories.extend(host.and_then(Containerd::of).iter().flat_map(|own| [own.state, own.root]));
+    directories.extend(host.and_then(Containerd::on).iter().flat_map(|own| [own.state, own.root]));
     directories.extend(release::directories(supervisor));
     directories.into_iter().map(PathBuf::from).collect()
 }
@@ -247,7 +248,7 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     if !host.machine.control_plane || has_only_copy(host) || leaves::credentials(host).is_err() {
         return Ok(());
     }
-    if super::node::is_removed(host).await {
+    if super::node::has_left(host).await {
         return Ok(());
     }
     super::node::remove_control_plane(host, &host.machine, progress).await?;
@@ -439,7 +440,7 @@ mod tests {
             write(
                 &format!(
                     "{}/io.containerd.runtime.v2.task/k8s.io/1/config.json",
-                    Containerd::of(&host).unwrap().state
+                    Containerd::on(&host).unwrap().state
                 ),
                 &uids[1],
             );

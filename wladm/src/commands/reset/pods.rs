@@ -7,9 +7,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::files;
+use crate::node::host::Host;
+use crate::node::pod_traces;
 use crate::node::preflight::other_cluster;
 use crate::node::runtime::Containerd;
-use crate::node::{Host, pod_traces};
 
 /// Below containerd's state directory, the OCI bundle of each container that has a task.
 const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
@@ -28,7 +29,7 @@ impl OwnPods {
     /// Those that Windlass's kubelet has admitted, and those that any kubelet runs in the host's own containerd.
     pub(super) fn find(host: &Host) -> Self {
         let kubelet = host.path(host.cluster.config.kubelet_root());
-        let bundles = Containerd::of(host)
+        let bundles = Containerd::on(host)
             .into_iter()
             .flat_map(|own| files::entries(&host.path(own.state).join(BUNDLES)));
         let specs =

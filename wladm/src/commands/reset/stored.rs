@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::backups::catalog;
 use crate::files;
 use crate::machine::STORE_DATA;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::suggestion::quote;
 
 /// How many volumes a message names.

@@ -5,9 +5,10 @@ use jiff::Timestamp;
 
 use crate::commands::{backup, prompt, setup};
 use crate::node::data_directory::DataDirectory;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Host, members, services};
+use crate::node::{members, services};
 use crate::progress::Progress;
 use crate::store::history::survey::Sighting;
 use crate::store::history::{LocalHistory, exchange};

@@ -8,8 +8,9 @@ mod status;
 use anyhow::Result;
 use clap::Subcommand;
 
+use crate::node;
+use crate::node::host::Host;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{self, Host};
 use crate::progress::{Progress, Timeout};
 
 /// The subcommands of `wladm store`.

@@ -7,8 +7,9 @@ use proto::etcd::maintenance_client::MaintenanceClient;
 use proto::etcd::{AlarmType, CompactionRequest, DefragmentRequest};
 
 use crate::config::Component;
+use crate::node::host::Host;
 use crate::node::members::{self, Store};
-use crate::node::{Host, crash_loop, hardened, services};
+use crate::node::{crash_loop, hardened, services};
 use crate::progress::Progress;
 use crate::store::{QUOTA_WARNING, RAISE_QUOTA, has_alarm, responding, statuses, usage, uses};
 use crate::text::comma_separated;
@@ -36,7 +37,7 @@ pub(crate) async fn recover(host: &Host, mut progress: Progress) -> Result<()> {
             usage(status)
         );
     }
-    Store::open(host, None).await?.disarm(|alarm| alarm.alarm() == AlarmType::Nospace).await?;
+    Store::connect(host, None).await?.disarm(|alarm| alarm.alarm() == AlarmType::Nospace).await?;
     drop(progress);
     for (machine, status) in responding(&all) {
         println!("{} holds {}.", machine.name, usage(status));
@@ -82,7 +83,7 @@ pub(crate) async fn apply_during_alarm(host: &Host, before: &Host, progress: &mu
          the same file, on {full}. The last run stores the configuration"
     );
     let disarm =
-        async || Store::open(host, None).await?.disarm(|one| one.alarm() == AlarmType::Nospace).await;
+        async || Store::connect(host, None).await?.disarm(|one| one.alarm() == AlarmType::Nospace).await;
     progress.until("Disarming the store's alarm", disarm).await
 }
 
@@ -93,7 +94,7 @@ async fn restart_member(host: &Host) -> Result<()> {
 
 /// Compacts to the current revision. The API servers cannot while the alarm is raised: they first write a key.
 async fn compact(host: &Host) -> Result<()> {
-    let store = Store::open(host, None).await?;
+    let store = Store::connect(host, None).await?;
     let request = CompactionRequest { revision: store.revision().await?, physical: true };
     match KvClient::new(store.channel).compact(request).await {
         // There is no history since the last compaction.

@@ -3,12 +3,13 @@
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::setup;
 use crate::config::Component;
 use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::host::Host;
 use crate::node::members::Store;
-use crate::node::{Host, data_links, hardened, services};
+use crate::node::{data_links, hardened, services};
 use crate::progress::Progress;
 use crate::store::history::LocalHistory;
 
@@ -27,8 +28,8 @@ pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
          `wladm status` shows the choices"
     );
     crate::store::ensure_intact_copy(&crate::store::statuses(&host).await, &own)?;
-    let store = Store::open(&host, Some(&own.name)).await.context(NO_QUORUM)?;
-    host.cluster = Cluster::fetch(&host.connect().await?).await?;
+    let store = Store::connect(&host, Some(&own.name)).await.context(NO_QUORUM)?;
+    host.cluster = ClusterRecord::fetch(&host.connect().await?).await?;
     setup::ensure_still_member(&host, &host.cluster)?;
     progress.step("Removing the member", store.remove(&own)).await?;
 
@@ -36,16 +37,16 @@ pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
     host.supervisor.retain(|name| name != Component::Store.name())?;
     let (data, aside) = (DataDirectory::of(&host), aside_name());
     progress.until("Setting the old data aside", async || data.set_aside(&aside)).await?;
-    let add = async || Store::open(&host, Some(&own.name)).await?.add_learner(&own).await;
+    let add = async || Store::connect(&host, Some(&own.name)).await?.add_learner(&own).await;
     host.store = Some(progress.until("Adding a learner to the store", add).await?);
     host.save()?;
     hardened::write_files(&host)?;
     host.supervisor.start(&[services::component(&host, Component::Store)])?;
-    let promote = async || Store::open(&host, None).await?.promote(&own).await;
+    let promote = async || Store::connect(&host, None).await?.promote(&own).await;
     progress.until("Waiting for the learner to catch up", promote).await?;
 
     // An alarm outlasts the member that raised it.
-    let store = Store::open(&host, None).await?;
+    let store = Store::connect(&host, None).await?;
     store.disarm(|alarm| store.members.iter().all(|member| member.id != alarm.member_id)).await?;
     setup::own_api_server(&host, &mut progress).await?;
     drop(progress);

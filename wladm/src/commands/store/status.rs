@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use proto::etcd::{AlarmType, StatusResponse};
 
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::store::{Problem, all_problems, bytes, has_alarm, statuses};
 
 pub(crate) async fn show(host: &Host) -> Result<()> {

@@ -13,7 +13,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::bundle::Bundle;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::Progress;
 
 const PAGE_SIZE: i64 = 200;

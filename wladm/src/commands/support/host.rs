@@ -8,8 +8,9 @@ use tokio::process::Command;
 
 use super::bundle::Bundle;
 use crate::command::spawn_error;
+use crate::node::host::Host;
+use crate::node::services;
 use crate::node::supervisor::{Supervisor, lab};
-use crate::node::{Host, services};
 use crate::progress::Progress;
 
 /// The most that is kept of a command's standard output, and of its standard error.
@@ -51,7 +52,7 @@ pub(super) async fn collect(
     for (file, line) in COMMANDS.into_iter().chain(more) {
         bundle.add(file, progress.step("Examining this host", output(line)).await)?;
     }
-    for name in installed.unwrap_or_else(|| services::all(host)).into_iter().map(|service| service.name) {
+    for name in installed.unwrap_or_else(|| services::desired(host)).into_iter().map(|service| service.name) {
         let line = match host.supervisor {
             Supervisor::Systemd => {
                 format!("journalctl --output=short-iso --lines={log_lines} --unit=windlass-{name}")

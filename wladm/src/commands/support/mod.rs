@@ -15,7 +15,7 @@ use jiff::Timestamp;
 
 use self::bundle::Bundle;
 use self::redact::Redactor;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 /// Timeout for each command and request.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::patterns;
 use crate::machine::PKI;
-use crate::node::Host;
+use crate::node::host::Host;
 
 const REDACTED: &str = "[REDACTED]";
 /// A shorter value would match all over a log, which gives it away.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{NAMESPACE, record};
 use crate::config::Component;
-use crate::node::{Binaries, Host, release};
+use crate::node::host::Host;
+use crate::node::{Binaries, release};
 use crate::operation::{self, LEASE};
 use crate::{command, text};
 

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use crate::node::host::Host;
 use crate::node::preflight;
-use crate::node::{Host, services};
+use crate::node::services;
 
 /// Timeout for a binary to print its help.
 const HELP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,10 +12,11 @@ use crate::commands::model::{observe, quorum};
 use crate::config::Component;
 use crate::health::host_report::HostReport;
 use crate::health::verify;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::release;
 use crate::node::supervisor::{ServiceHealth, Supervisor};
-use crate::node::{Binaries, Host, Service, runtime, services};
+use crate::node::{Binaries, Service, runtime, services};
 use crate::progress::Progress;
 use crate::releases::journal::{Journal, Pending, Release};
 

@@ -20,10 +20,11 @@ use clap::Args;
 
 use self::host::Upgrade;
 use crate::commands::fleet::{self, FleetArgs};
-use crate::node::{self, Host, release};
+use crate::node::host::Host;
+use crate::node::{self, release};
 use crate::operation::{self, Scope};
 use crate::progress::Timeout;
-use crate::releases::ensure_can_roll_back;
+use crate::releases::{ensure_can_roll_back, ensure_reads_config};
 use crate::suggestion::suggest;
 
 const PACKAGED_WLADM: &str = "/usr/bin/wladm";
@@ -86,6 +87,9 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
         && release::is_staged(&release::installed()?)
     {
         ensure_no_newer_package()?;
+    }
+    for directory in args.from.iter().filter(|_| !args.handed_over) {
+        ensure_reads_config(&Host::open()?, &directory.join("wladm"))?;
     }
     if args.fleet.all {
         let _operation = operation::lock(Scope::Cluster, timeout).await?;

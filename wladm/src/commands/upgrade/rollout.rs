@@ -11,9 +11,10 @@ use super::{Options, builds};
 use crate::backups;
 use crate::commands::model::{health, observe};
 use crate::config::Component;
+use crate::node::host::Host;
 use crate::node::preflight::{self, Problems};
 use crate::node::supervisor::ServiceHealth;
-use crate::node::{Binaries, Host, Service};
+use crate::node::{Binaries, Service};
 use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

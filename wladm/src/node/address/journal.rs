@@ -24,7 +24,7 @@ impl JournalFile for Journal {
 mod tests {
     use super::*;
     use crate::files;
-    use crate::node::Host;
+    use crate::node::host::Host;
 
     #[test]
     fn a_stored_journal_of_version_1_is_read_and_a_newer_one_rejected() {

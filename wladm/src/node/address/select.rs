@@ -1,13 +1,15 @@
 //! Selects and checks the addresses that a host moves to.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
+use super::interfaces::{Interfaces, assigned};
 use crate::cluster::reserved;
 use crate::machine::STORE_PEER_PORT;
 use crate::network;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// Gives `host` its new addresses, in memory only. `given` are those of `--address`.
 pub(crate) fn readdress(host: &mut Host, given: &[IpAddr]) -> Result<()> {
@@ -16,35 +18,61 @@ pub(crate) fn readdress(host: &mut Host, given: &[IpAddr]) -> Result<()> {
 
 /// The addresses that `host` should have now, the primary one first.
 pub(super) fn addresses(host: &Host, given: &[IpAddr]) -> Result<Vec<IpAddr>> {
-    let other = host.cluster.control_planes.iter().find(|one| one.name != host.machine.name);
-    let detect = |ipv4| network::own_address(ipv4, other.map(|one| one.address));
-    choose(&Vec::from_iter(host.addresses()), given, &present()?, detect)
-}
-
-/// The addresses of all of this host's interfaces.
-pub(super) fn present() -> Result<Vec<IpAddr>> {
-    let all = nix::ifaddrs::getifaddrs().context("cannot list this host's addresses")?;
-    let ip = |address: nix::sys::socket::SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|one| IpAddr::V4(one.ip()));
-        v4.or(address.as_sockaddr_in6().map(|one| IpAddr::V6(one.ip())))
+    let peer =
+        host.cluster.control_planes.iter().find(|one| one.name != host.machine.name).map(|one| one.address);
+    let recorded = Interfaces::of(host).addresses;
+    // The other hosts reach this one through that interface, and may have no way to an address on another.
+    let detect = |gone: IpAddr| match recorded.get(&gone) {
+        Some(interface) => network::own::address_on(interface, gone.is_ipv4(), peer)?.ok_or_else(|| {
+            let worker = (!host.machine.control_plane).then(|| host.machine.name.clone());
+            InterfaceDown { interface: interface.clone(), worker }.into()
+        }),
+        None => network::own::address(gone.is_ipv4(), peer),
     };
-    Ok(all.filter_map(|one| ip(one.address?)).collect())
+
+    let present = Vec::from_iter(assigned()?.iter().map(|entry| entry.address));
+    choose(&Vec::from_iter(host.addresses()), given, &present, detect)
 }
 
-/// For the family of each recorded address: the given one, else the recorded one if the host still has it, else the
-/// one that `wladm init` would detect.
+/// The interface of a host's address is missing, down or without an address of that family.
+#[derive(Debug)]
+pub(super) struct InterfaceDown {
+    interface: String,
+    /// The host's name, if an administrator must allow its move.
+    worker: Option<String>,
+}
+
+impl std::error::Error for InterfaceDown {}
+
+impl fmt::Display for InterfaceDown {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let interface = &self.interface;
+        write!(
+            formatter,
+            "bring the interface {interface} back, which is down or has no address. Only if it is gone for good, \
+             choose an address that the other hosts reach, and run "
+        )?;
+        if let Some(name) = &self.worker {
+            write!(formatter, "`wladm address allow {name} IP` on a control plane and then here ")?;
+        }
+        formatter.write_str("`wladm address change --address IP`")
+    }
+}
+
+/// For the family of each recorded address: the given one, else the recorded one if the host still has it, else its
+/// detected successor.
 fn choose(
     recorded: &[IpAddr],
     given: &[IpAddr],
     present: &[IpAddr],
-    detect: impl Fn(bool) -> Result<IpAddr>,
+    detect: impl Fn(IpAddr) -> Result<IpAddr>,
 ) -> Result<Vec<IpAddr>> {
     if let Some(absent) = given.iter().find(|one| !present.contains(one)) {
         anyhow::bail!("{absent} is not an address of this host: correct --address");
     }
     let of_family = |own: &IpAddr| {
         let given = given.iter().find(|one| one.is_ipv4() == own.is_ipv4());
-        given.or(present.contains(own).then_some(own)).copied().map_or_else(|| detect(own.is_ipv4()), Ok)
+        given.or(present.contains(own).then_some(own)).copied().map_or_else(|| detect(*own), Ok)
     };
     let chosen = recorded.iter().map(of_family).collect::<Result<Vec<_>>>()?;
     ensure!(
@@ -109,7 +137,7 @@ mod tests {
         let mut host = Host::example("/".as_ref());
         set(&mut host, &list("192.0.2.77")).unwrap();
         let leaves = crate::node::leaves::required_by(&host);
-        let all = format!("{host:?} {:?} {leaves:?}", services::all(&host));
+        let all = format!("{host:?} {:?} {leaves:?}", services::desired(&host));
         assert!(!all.contains("192.0.2.11"), "{all}");
     }
 

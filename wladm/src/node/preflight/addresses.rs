@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::Result;
 use cloud::bare_metal::AddressRange;
-use ipnet::{IpNet, Ipv4AddrRange};
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
 
 use super::{Findings, Problems, Proposal};
 use crate::command::is_in_path;
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
 use crate::machine::Machine;
 use crate::network::endpoint::LINK_PREFIX;
-use crate::network::{self, Address, Route, arp};
-use crate::node::Host;
+use crate::network::{self, Address, Route, neighbours};
+use crate::node::host::Host;
 
 /// How many addresses of a load-balancer range are probed. Services get the lowest first.
 const MAX_PROBED: usize = 1024;
 /// The second file has the servers behind systemd-resolved's stub.
 const RESOLVER_FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
-type Probe = fn(&str, &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, String>>;
+type Probe = fn(&str, &BTreeSet<IpAddr>) -> io::Result<BTreeMap<IpAddr, String>>;
 
 /// A host's view of its network.
 struct Network {
@@ -73,7 +73,7 @@ impl Network {
             routes,
             resolvers: resolvers.collect(),
             members: installed.iter().flat_map(|host| host.cluster.store_members()).cloned().collect(),
-            probe: arp::holders,
+            probe: neighbours::holders,
         })
     }
 
@@ -133,7 +133,7 @@ impl Network {
     }
 
     fn cannot_hold_virtual_ip(&self, proposal: &Proposal) -> Option<String> {
-        let address = IpAddr::from(proposal.config.virtual_ip.filter(|_| proposal.has_api_server())?);
+        let address = proposal.config.virtual_ip.filter(|_| proposal.has_api_server())?;
         let is_own = self.own.iter().any(|own| own.network.addr() == address);
 
         (is_own || self.interface(address).is_none()).then(|| {
@@ -155,7 +155,7 @@ impl Network {
             vec![problem].into()
         } else if let Some(taken) = self.taken(|taken| taken == address) {
             vec![format!("virtualIP cannot be {taken}: choose a free address")].into()
-        } else if is_for_services(&proposal.config, address.into()) {
+        } else if is_for_services(&proposal.config, address) {
             vec![format!("virtualIP {address} is in loadBalancerRange: choose an address outside it")].into()
         } else if proposal.has_api_server() {
             self.probe("virtualIP", &[address])
@@ -185,10 +185,7 @@ impl Network {
         let conflict = self
             .taken(is_added)
             .or_else(|| {
-                Some(format!(
-                    "the virtualIP {}",
-                    config.virtual_ip.filter(|address| is_added((*address).into()))?
-                ))
+                Some(format!("the virtualIP {}", config.virtual_ip.filter(|address| is_added(*address))?))
             })
             .or_else(|| {
                 Some(format!("addresses of the pod or Service range {}", config.ranges().find(overlaps)?))
@@ -200,15 +197,10 @@ impl Network {
             return Findings::default();
         }
 
-        let first =
-            bounds.iter().find_map(|bound| if let IpAddr::V4(first) = bound { Some(*first) } else { None });
-        let lowest = first
-            .into_iter()
-            .flat_map(|first| Ipv4AddrRange::new(first, Ipv4Addr::BROADCAST).take(MAX_PROBED));
-        let mut findings = self.probe(
-            "loadBalancerRange",
-            &Vec::from_iter(lowest.filter(|address| is_added((*address).into()))),
-        );
+        let firsts = [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|family| bounds.iter().copied().find(family));
+        let lowest = firsts.into_iter().flatten().flat_map(|first| upwards_from(first).take(MAX_PROBED));
+        let mut findings =
+            self.probe("loadBalancerRange", &Vec::from_iter(lowest.filter(|address| is_added(*address))));
         if let Some(outside) = bounds.iter().find(|bound| self.interface(**bound).is_none()) {
             findings.warnings.push(format!(
                 "{outside} of loadBalancerRange is outside this host's subnets: clients reach it only through a \
@@ -248,6 +240,8 @@ impl Network {
             if subnet.addr().is_ipv4() && subnet.prefix_len() < 31 {
                 uses.push((subnet.network(), "the subnet's address".to_owned()));
                 uses.push((subnet.broadcast(), "the broadcast address".to_owned()));
+            } else if subnet.addr().is_ipv6() && subnet.prefix_len() < 127 {
+                uses.push((subnet.network(), "the routers' anycast address".to_owned()));
             }
         }
 
@@ -261,10 +255,10 @@ impl Network {
     }
 
     /// Reports the machines that answer for `addresses`.
-    fn probe(&self, field: &str, addresses: &[Ipv4Addr]) -> Findings {
-        let mut links = BTreeMap::<&str, BTreeSet<Ipv4Addr>>::new();
+    fn probe(&self, field: &str, addresses: &[IpAddr]) -> Findings {
+        let mut links = BTreeMap::<&str, BTreeSet<IpAddr>>::new();
         for address in addresses {
-            if let Some(interface) = self.interface((*address).into()) {
+            if let Some(interface) = self.interface(*address) {
                 links.entry(interface).or_default().insert(*address);
             }
         }
@@ -285,13 +279,20 @@ impl Network {
     }
 }
 
-fn load_balancer_range(config: &Config) -> Option<&str> {
+fn upwards_from(first: IpAddr) -> IpAddrRange {
+    match first {
+        IpAddr::V4(first) => Ipv4AddrRange::new(first, Ipv4Addr::BROADCAST).into(),
+        IpAddr::V6(first) => Ipv6AddrRange::new(first, Ipv6Addr::from_bits(u128::MAX)).into(),
+    }
+}
+
+fn load_balancer_range(config: &ClusterConfig) -> Option<&str> {
     config
         .extra_flag(Component::ControllerManager, "load-balancer-range")
         .or(config.load_balancer_range.as_deref())
 }
 
-fn is_for_services(config: &Config, address: IpAddr) -> bool {
+fn is_for_services(config: &ClusterConfig, address: IpAddr) -> bool {
     load_balancer_range(config)
         .is_some_and(|text| text.parse::<AddressRange>().is_ok_and(|range| range.contains(address)))
 }
@@ -302,13 +303,13 @@ mod tests {
 
     use super::*;
 
-    /// Another machine answers for 192.0.2.50.
+    /// Another machine answers for 192.0.2.50 and 2001:db8::50.
     fn network() -> Network {
         let own = |network: &str| Address { interface: "eth0".to_owned(), network: network.parse().unwrap() };
         let routes =
             json!([{"dst": "default", "gateway": "192.0.2.1"}, {"dst": "172.17.0.0/16", "dev": "docker0"}]);
         Network {
-            own: vec![own("192.0.2.11/24"), own("192.0.2.31/24")],
+            own: vec![own("192.0.2.11/24"), own("192.0.2.31/24"), own("2001:db8::11/64")],
             routes: serde_json::from_value(routes).unwrap(),
             resolvers: vec![[10, 50, 0, 2].into()],
             members: vec![Machine {
@@ -317,11 +318,9 @@ mod tests {
                 control_plane: true,
             }],
             probe: |_, addresses| {
-                Ok(addresses
-                    .get(&Ipv4Addr::new(192, 0, 2, 50))
-                    .map(|held| (*held, String::new()))
-                    .into_iter()
-                    .collect())
+                let is_held =
+                    |address: &&IpAddr| ["192.0.2.50", "2001:db8::50"].contains(&&*address.to_string());
+                Ok(addresses.iter().filter(is_held).map(|held| (*held, String::new())).collect())
             },
         }
     }
@@ -338,6 +337,12 @@ mod tests {
             ("virtualIP: 192.0.2.50", "problem: another machine"),
             ("virtualIP: 198.51.100.1", "problem: outside its subnets"),
             ("virtualIP: 192.0.2.200, loadBalancerRange: 192.0.2.192/28", "problem: is in loadBalancerRange"),
+            ("virtualIP: '2001:db8::10', loadBalancerRange: '2001:db8::200/120'", ""),
+            ("virtualIP: '2001:db8::11'", "problem: own address"),
+            ("virtualIP: '2001:db8::'", "problem: anycast"),
+            ("virtualIP: '2001:db8::50'", "problem: another machine"),
+            ("virtualIP: '2001:db8:1::10'", "problem: outside its subnets"),
+            ("loadBalancerRange: '192.0.2.200/30,2001:db8::40-2001:db8::60'", "problem: another machine"),
             ("loadBalancerRange: 192.0.2.0/24", "problem: this host's address"),
             ("loadBalancerRange: 192.0.2.1-192.0.2.5", "problem: the gateway"),
             ("loadBalancerRange: 192.0.2.40-192.0.2.60", "problem: another machine"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Findings;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::cni::THIRD_PARTY_PLUGINS as USUAL_PLUGINS;
 use crate::node::runtime::plugins::Plugins;
 use crate::node::runtime::{self, Containerd};
@@ -24,7 +24,7 @@ pub(super) fn examine(host: &Host) -> Findings {
             runtime::cni::PRIVATE
         )
     }));
-    if Containerd::of(host).is_none() && !Path::new(USUAL_PLUGINS).join("ptp").exists() {
+    if Containerd::on(host).is_none() && !Path::new(USUAL_PLUGINS).join("ptp").exists() {
         findings.warnings.push(format!(
             "the CNI plugins are in {installed}, and a runtime looks in {USUAL_PLUGINS} unless configured otherwise: \
              if the node stays NotReady, run `mkdir -p {USUAL_PLUGINS} && ln -s {installed}/* {USUAL_PLUGINS}`"

@@ -6,15 +6,16 @@ use defaults::path::{KUBELET_ROOT, POD_LOGS};
 use nix::sys::statvfs::statvfs;
 
 use super::{Findings, Proposal};
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
 use crate::files::{self, below};
 use crate::machine::{ETC, PKI, STORE_DATA};
 use crate::node::data_links::DEFAULT;
 use crate::node::data_move::DataMove;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::mounts::{self, MountTable};
 use crate::node::supervisor::Supervisor;
-use crate::node::{Host, pod_traces, release};
+use crate::node::{pod_traces, release};
 use crate::suggestion::quote;
 
 /// Emptied at boot or by age; see file-hierarchy(7).
@@ -84,7 +85,7 @@ pub(super) fn examine(root: &Path, proposal: &Proposal, installed: Option<&Host>
         let is_typed = proposal.changes(|config| purpose.path(config));
         let is_in_use =
             installed.is_some_and(|host| Purpose::configured(&Proposal::of(host, None)).contains(&purpose));
-        if path == purpose.path(&Config::default()) || is_in_use && !is_typed {
+        if path == purpose.path(&ClusterConfig::default()) || is_in_use && !is_typed {
             continue;
         }
 
@@ -104,7 +105,7 @@ pub(crate) fn directories_at_risk(host: &Host) -> Vec<String> {
     let configured = Purpose::configured(&Proposal::of(host, None)).into_iter();
     let chosen = configured
         .map(|purpose| (purpose, purpose.path(&host.cluster.config)))
-        .filter(|(purpose, path)| *path != purpose.path(&Config::default()));
+        .filter(|(purpose, path)| *path != purpose.path(&ClusterConfig::default()));
     let all = host.settings.data_dir.clone().map(|path| (Purpose::Data, path)).into_iter().chain(chosen);
 
     all.filter_map(|(purpose, path)| {
@@ -245,7 +246,7 @@ impl Purpose {
         }
     }
 
-    fn path(self, config: &Config) -> PathBuf {
+    fn path(self, config: &ClusterConfig) -> PathBuf {
         match self {
             Self::Data | Self::Binaries | Self::Flag => DEFAULT.into(),
             Self::Volumes => config.volume_directory(),
@@ -515,7 +516,8 @@ mod tests {
                 "problem: not mounted",
             ),
         ] {
-            let mut proposal = Proposal { running: Some(Config::default()), ..Proposal::example(fields) };
+            let mut proposal =
+                Proposal { running: Some(ClusterConfig::default()), ..Proposal::example(fields) };
             examine(root.path(), &proposal, Some(&host)).assert(when_set, fields);
 
             host.cluster.config = proposal.config.clone();
@@ -566,7 +568,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let host = host(root.path());
         let fields = "extraFlags: {kubelet: [--local-volume-dir=/srv/v]}";
-        let proposal = Proposal { running: Some(Config::default()), ..Proposal::example(fields) };
+        let proposal = Proposal { running: Some(ClusterConfig::default()), ..Proposal::example(fields) };
 
         examine(root.path(), &proposal, Some(&host)).assert("", "no volumes");
         fs::create_dir_all(host.volume_directory().join("pvc-1")).unwrap();

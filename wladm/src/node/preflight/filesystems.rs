@@ -7,7 +7,8 @@ use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::Findings;
-use crate::node::{Host, data_links, runtime};
+use crate::node::host::Host;
+use crate::node::{data_links, runtime};
 
 /// The snapshotters that work only on the filesystem of their name.
 const OWN_FILESYSTEMS: [(&str, FsType); 2] = [("btrfs", BTRFS_SUPER_MAGIC), ("zfs", FsType(0x2fc1_2fc1))];
@@ -109,7 +110,7 @@ mod tests {
         ensure_snapshotters_fit(&host).unwrap();
         for (name, is_deferred) in [("native", true), ("overlayfs", false)] {
             choose(name);
-            let import = runtime::images::import_pause(&host, runtime::Containerd::of(&host).unwrap());
+            let import = runtime::images::import_pause(&host, runtime::Containerd::on(&host).unwrap());
             assert_eq!(import.contains(&"--no-unpack".to_owned()), is_deferred, "{import:?}");
             assert_eq!(runtime::snapshotters::custom_roots(&host)[name], "/proc/snapshots");
         }

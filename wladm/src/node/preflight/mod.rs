@@ -25,8 +25,9 @@ pub(super) use self::directories::Directory;
 pub(crate) use self::directories::{bin_dir, directories_at_risk};
 pub(crate) use self::ports::control_planes;
 pub(crate) use self::proposal::Proposal;
+use super::host::Host;
 use super::runtime::{self, Containerd};
-use super::{Host, hardened, scheduler, selinux, services};
+use super::{hardened, scheduler, selinux, services};
 use crate::command::{CNI_PLUGINS, install_command, is_in_path, run_line};
 use crate::config::{BuiltIn, Component};
 use crate::machine::{PKI, STORE_DATA};
@@ -243,7 +244,7 @@ fn rejection(binary: &Path, flags: &[String], input: &str) -> Option<String> {
 fn packages(host: &Host) -> Problems {
     let mut problems = Vec::new();
     let mut needed = vec!["ip", "nft"];
-    if Containerd::of(host).is_some() {
+    if Containerd::on(host).is_some() {
         needed.extend(["containerd", "runc"]);
     } else {
         let endpoint = runtime::endpoint(host);

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::{Findings, Proposal};
-use crate::config::Config;
+use crate::config::ClusterConfig;
 
 /// For all look-ups and connections together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,11 +52,11 @@ fn unknown_nodes(proposal: &Proposal) -> Findings {
     findings
 }
 
-fn ingress_nodes(config: &Config) -> Vec<&String> {
+fn ingress_nodes(config: &ClusterConfig) -> Vec<&String> {
     config.ingress.iter().flat_map(|ingress| &ingress.nodes).collect()
 }
 
-fn node_names(config: &Config) -> BTreeSet<(&'static str, &String)> {
+fn node_names(config: &ClusterConfig) -> BTreeSet<(&'static str, &String)> {
     let mut names =
         BTreeSet::from_iter(ingress_nodes(config).into_iter().map(|name| ("ingress.nodes", name)));
     names.extend(config.public_addresses.keys().map(|name| ("publicAddresses", name)));
@@ -65,7 +65,7 @@ fn node_names(config: &Config) -> BTreeSet<(&'static str, &String)> {
 }
 
 /// The servers that the host of `proposal` connects to under `config`. Behind a proxy, only that is certain.
-fn servers(config: &Config, proposal: &Proposal) -> BTreeSet<Server> {
+fn servers(config: &ClusterConfig, proposal: &Proposal) -> BTreeSet<Server> {
     if proposal.settings.witness {
         return BTreeSet::new();
     }
@@ -129,7 +129,7 @@ mod tests {
         ] {
             let hosts = vec!["cp1".to_owned(), "gpu-1".to_owned()];
             let mut proposal =
-                Proposal { hosts, running: Some(Config::default()), ..Proposal::example(fields) };
+                Proposal { hosts, running: Some(ClusterConfig::default()), ..Proposal::example(fields) };
             unknown_nodes(&proposal).assert(expected, fields);
 
             proposal.running = Some(proposal.config.clone());

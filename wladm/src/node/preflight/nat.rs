@@ -12,7 +12,7 @@ use super::Findings;
 use crate::cluster;
 use crate::machine::ETC;
 use crate::network::probes;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::nat::{self, Nat, Observation, PAGE};
 
 /// The most workers that a join tries to reach.

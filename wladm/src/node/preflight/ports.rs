@@ -14,7 +14,8 @@ use crate::machine::{API_PORT, LOCAL_API, STORE_PEER_PORT, STORE_PORT};
 use crate::network::endpoint::Endpoint;
 use crate::network::firewall::{Firewall, Hook};
 use crate::network::probes;
-use crate::node::{Host, ingress, services};
+use crate::node::host::Host;
+use crate::node::{ingress, services};
 use crate::text::comma_separated;
 
 /// The packets stay within the kernel.

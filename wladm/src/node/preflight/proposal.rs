@@ -9,9 +9,10 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::{Findings, addresses, directories, names, other_cluster};
-use crate::config::{Component, Config};
+use crate::config::{ClusterConfig, Component};
+use crate::node::data_links;
+use crate::node::host::Host;
 use crate::node::settings::HostSettings;
-use crate::node::{Host, data_links};
 
 /// What a host is to run with.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,15 +23,15 @@ pub(crate) struct Proposal {
     /// True for a witness too.
     pub control_plane: bool,
     pub settings: HostSettings,
-    pub config: Config,
+    pub config: ClusterConfig,
     /// The cluster's configuration until now; `None` for a new cluster.
-    pub running: Option<Config>,
+    pub running: Option<ClusterConfig>,
     /// The names of all hosts; empty if they are unknown.
     pub hosts: Vec<String>,
 }
 
 impl Proposal {
-    pub(crate) fn of(host: &Host, running: Option<&Config>) -> Self {
+    pub(crate) fn of(host: &Host, running: Option<&ClusterConfig>) -> Self {
         Self {
             name: host.machine.name.clone(),
             addresses: host.addresses().collect(),
@@ -76,7 +77,7 @@ impl Proposal {
     }
 
     /// Whether `value` differs from that of the running cluster.
-    pub(super) fn changes<'a, T: PartialEq>(&'a self, value: impl Fn(&'a Config) -> T) -> bool {
+    pub(super) fn changes<'a, T: PartialEq>(&'a self, value: impl Fn(&'a ClusterConfig) -> T) -> bool {
         self.running.as_ref().is_none_or(|running| value(running) != value(&self.config))
     }
 

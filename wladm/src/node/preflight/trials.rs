@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use super::{Findings, filesystems};
 use crate::config::Component;
 use crate::network::endpoint::on_thread;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::{self, cni};
 use crate::text::comma_separated;
 

@@ -10,10 +10,11 @@ use process::AtomicFile;
 
 use super::{Containerd, edits, read_config};
 use crate::cluster::generations::Feature;
+pub use crate::compat::host::conf_directory;
 use crate::config::containerd::schema::RUNTIME;
 use crate::config::{BuiltIn, Component};
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::supervisor::Supervisor;
 
 /// The usual configuration directory, in which any other network may have left a file that sorts before ours.
@@ -32,17 +33,20 @@ const LINK_MARKERS: &str = "/etc/windlass/cni-links";
 pub const LAB_OVERLAY_WORK: &str = "/var/lib/opt-cni.work";
 
 /// The directory from which the host's runtime reads its CNI configuration.
-pub fn conf_directory(host: &Host) -> &'static str {
+pub(crate) fn runtime_directory(host: &Host) -> &'static str {
     let is_shared = wants_shared(host).unwrap_or_else(|| {
         !host.cluster.defaults_to(Feature::CniDirectories)
             || !host.path(PRIVATE).exists() && leftover(host).is_none()
     });
-    if is_shared || Containerd::of(host).is_none() { SHARED } else { PRIVATE }
+    if is_shared || Containerd::on(host).is_none() { SHARED } else { PRIVATE }
 }
 
 /// The directory into which the proxy writes its configuration.
 pub(crate) fn proxy_directory(host: &Host) -> &str {
-    host.cluster.config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or_else(|| conf_directory(host))
+    host.cluster
+        .config
+        .extra_flag(Component::Proxy, "cni-conf-dir")
+        .unwrap_or_else(|| runtime_directory(host))
 }
 
 /// The path of the proxy's configuration.
@@ -54,7 +58,7 @@ pub(crate) fn proxy_file(host: &Host) -> String {
 /// may be a meta-plugin's.
 pub(crate) fn leftover(host: &Host) -> Option<PathBuf> {
     let is_decided = wants_shared(host).is_some() || !host.cluster.defaults_to(Feature::CniDirectories);
-    if is_decided || host.path(Containerd::of(host)?.config).exists() {
+    if is_decided || host.path(Containerd::on(host)?.config).exists() {
         return None;
     }
     let paths = fs::read_dir(host.path(SHARED)).ok()?.flatten().map(|entry| entry.path());
@@ -73,7 +77,7 @@ pub(crate) fn plugin_directory() -> Option<&'static str> {
 pub(crate) fn wants_bandwidth(host: &Host) -> bool {
     plugin_directory().is_some_and(|plugins| Path::new(plugins).join("bandwidth").exists())
         && host.cluster.config.has(BuiltIn::PodNetwork)
-        && Containerd::of(host).is_some()
+        && Containerd::on(host).is_some()
 }
 
 /// Whether the configuration that the proxy has written names a plugin.
@@ -84,7 +88,7 @@ pub(crate) fn has_plugin(host: &Host, name: &str) -> bool {
 
 /// The directories that the runtime's plugins will come from, in order. Those of the user's runtime are a guess.
 pub(crate) fn planned_directories(host: &Host) -> Vec<PathBuf> {
-    if Containerd::of(host).is_some() && !has_third_party_plugins(host) {
+    if Containerd::on(host).is_some() && !has_third_party_plugins(host) {
         return vec![bin_directory(host).into()];
     }
     [THIRD_PARTY_PLUGINS].into_iter().chain(package_directories()).map(PathBuf::from).collect()
@@ -116,7 +120,7 @@ pub(super) fn prepare(host: &Host) -> Result<()> {
     if has_third_party_plugins(host) {
         add_reference_plugins(host)?;
     }
-    let used = conf_directory(host);
+    let used = runtime_directory(host);
     let [file, other] =
         [used, if used == SHARED { PRIVATE } else { SHARED }].map(|one| host.path(one).join(CNI_CONF_FILE));
     // containerd restarts before the proxy does, and the node would be NotReady in between.
@@ -170,7 +174,7 @@ fn has_third_party_plugins(host: &Host) -> bool {
         let directory = host.path(THIRD_PARTY_PLUGINS);
         let existing = directory.ancestors().find(|one| one.exists());
         let is_writable = existing.is_some_and(|one| access(one, AccessFlags::W_OK).is_ok());
-        host.cluster.defaults_to(Feature::CniDirectories) && conf_directory(host) == SHARED && is_writable
+        host.cluster.defaults_to(Feature::CniDirectories) && runtime_directory(host) == SHARED && is_writable
     };
     (host.supervisor != Supervisor::Lab || host.path(LAB_OVERLAY_WORK).exists())
         && wants_shared(host).unwrap_or_else(is_default)

@@ -13,7 +13,7 @@ use super::plan::DropIn;
 use crate::config::containerd::schema::{self, IMAGES};
 use crate::config::read_text;
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::text::comma_separated;
 use crate::toml::{Toml, dotted, key};
 

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{connect, sandboxes};
-use crate::node::Host;
+use crate::node::host::Host;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the runtime has to kill a command after its timeout.

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::config::containerd::schema::RUNTIMES;
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::toml::Toml;
 
 pub(super) const SHIM: &str = "io.containerd.runsc.v1";

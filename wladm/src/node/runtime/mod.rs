@@ -31,8 +31,9 @@ pub(crate) use self::cni::plugin_directory as cni_directory;
 pub(crate) use self::suspend::stop_pods;
 pub(crate) use self::write::{is_current, read_config, refresh, restore_config, usable_handlers};
 pub(super) use self::write::{validate, write_files};
+use super::host::Host;
+use super::services;
 use super::supervisor::Supervisor;
-use super::{Host, services};
 use crate::cluster::generations::Feature;
 use crate::files;
 use crate::progress::Progress;
@@ -75,7 +76,7 @@ impl Containerd {
     };
 
     /// The containerd that wladm runs on `host`; `None` on a witness, and if the user runs the runtime.
-    pub fn of(host: &Host) -> Option<Self> {
+    pub(crate) fn on(host: &Host) -> Option<Self> {
         // A node keeps the paths that its images and containers are in.
         let is_earlier_lab = host.supervisor == Supervisor::Lab
             && !host.path(Self::HOST.config).exists()
@@ -96,7 +97,7 @@ impl Containerd {
 
 /// The CRI endpoint of `host`.
 pub(crate) fn endpoint(host: &Host) -> String {
-    match Containerd::of(host) {
+    match Containerd::on(host) {
         Some(containerd) => format!("unix://{}", containerd.socket),
         None => host.cluster.config.container_runtime_endpoint.clone().unwrap_or_default(),
     }
@@ -125,7 +126,7 @@ pub(crate) fn restart_if_changed(host: &Host, write: impl FnOnce() -> Result<()>
 
 /// Waits until the host's own containerd serves the CRI. It keeps running without if that plugin rejects its settings.
 pub(crate) async fn wait_until_serving(host: &Host, progress: &mut Progress) -> Result<()> {
-    if Containerd::of(host).is_none() {
+    if Containerd::on(host).is_none() {
         return Ok(());
     }
     let attempt = async || match RuntimeServiceClient::new(connect(host).await?)
@@ -152,7 +153,7 @@ pub(crate) async fn remove_pods(host: &Host) -> Result<()> {
         // Its record goes with the state of our own containerd.
         if stopped.is_err()
             && sandbox.state != PodSandboxState::SandboxReady as i32
-            && Containerd::of(host).is_some()
+            && Containerd::on(host).is_some()
         {
             continue;
         }
@@ -165,7 +166,7 @@ pub(crate) async fn remove_pods(host: &Host) -> Result<()> {
 async fn sandboxes(host: &Host) -> Result<Vec<PodSandbox>> {
     let mut runtime = RuntimeServiceClient::new(connect(host).await?);
     let mut sandboxes = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items;
-    sandboxes.retain(|sandbox| Containerd::of(host).is_some() || sandbox.labels.contains_key(POD_UID));
+    sandboxes.retain(|sandbox| Containerd::on(host).is_some() || sandbox.labels.contains_key(POD_UID));
     Ok(sandboxes)
 }
 

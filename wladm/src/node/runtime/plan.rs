@@ -10,7 +10,7 @@ use super::registries::Login;
 use super::{Containerd, PAUSE_IMAGE, cni, gvisor, registries};
 use crate::cluster::generations::Feature;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, IMAGES, RUNC_SHIM, RUNTIME, RUNTIMES};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::supervisor::Supervisor;
 use crate::toml::{Toml, dotted, key};
 
@@ -165,7 +165,7 @@ fn required(host: &Host, containerd: Containerd) -> Toml {
     settings.set("grpc/address", containerd.socket);
     settings.set(&format!("{IMAGES}/pinned_images/sandbox"), PAUSE_IMAGE);
     settings.set(&format!("{IMAGES}/registry/config_path"), containerd.registries);
-    settings.set(&format!("{RUNTIME}/cni/conf_dir"), cni::conf_directory(host));
+    settings.set(&format!("{RUNTIME}/cni/conf_dir"), cni::runtime_directory(host));
     settings.set(&format!("{RUNTIME}/cni/bin_dirs"), [cni::bin_directory(host)]);
     settings
 }

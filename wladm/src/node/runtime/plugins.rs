@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{Containerd, cni};
 use crate::command::{CNI_PLUGINS, install_command};
 use crate::network::endpoint::on_thread;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::supervisor::SERVICE_PATH;
 
 /// The version of the configuration that the proxy writes.
@@ -65,7 +65,7 @@ impl TrialFailure {
 impl Plugins {
     /// Those that `host` will use once it is set up.
     pub(crate) fn planned(host: &Host) -> Self {
-        let optional = [(LOOPBACK, Containerd::of(host).is_some()), (BANDWIDTH, cni::wants_bandwidth(host))];
+        let optional = [(LOOPBACK, Containerd::on(host).is_some()), (BANDWIDTH, cni::wants_bandwidth(host))];
         Self::find(cni::planned_directories(host), optional)
     }
 

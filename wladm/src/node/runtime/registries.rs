@@ -12,7 +12,7 @@ use super::{Containerd, edits};
 use crate::config::containerd::schema::Version;
 use crate::config::{DEFAULT_REGISTRY, Registry};
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::toml::inline;
 
 type Registries = BTreeMap<String, Registry>;
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn containerd_1_gets_no_ipv6_address_in_a_tables_header() {
-        let containerd = Containerd::of(&Host::example(std::path::Path::new("/"))).unwrap();
+        let containerd = Containerd::on(&Host::example(std::path::Path::new("/"))).unwrap();
         let mirrors = vec!["http://[fd00::1]:5000".to_owned(), "https://mirror.test".to_owned()];
         let all = Registries::from([("a.test".to_owned(), Registry { mirrors, ..Registry::default() })]);
         let file = |version| hosts_file("a.test", &all, containerd, version);

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Containerd, edits, plan};
 use crate::config::containerd::schema::IMAGES;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::toml::Toml;
 
 const DEFAULT: &str = "overlayfs";
@@ -19,7 +19,7 @@ pub(super) fn chosen(host: &Host) -> Option<String> {
 
 /// The directory of each snapshotter that containerd or one of its handlers uses.
 pub(in crate::node) fn roots(host: &Host) -> BTreeMap<String, String> {
-    let Some(containerd) = Containerd::of(host) else { return BTreeMap::new() };
+    let Some(containerd) = Containerd::on(host) else { return BTreeMap::new() };
     let given = given(host);
     let root = |name: &str| {
         let plugin = format!("io.containerd.snapshotter.v1.{name}");
@@ -33,7 +33,7 @@ pub(in crate::node) fn roots(host: &Host) -> BTreeMap<String, String> {
 /// Those of [`roots`] other than the default snapshotter within containerd's own root.
 pub(crate) fn custom_roots(host: &Host) -> BTreeMap<String, String> {
     let is_within =
-        |root: &str| Containerd::of(host).is_some_and(|own| Path::new(root).starts_with(own.root));
+        |root: &str| Containerd::on(host).is_some_and(|own| Path::new(root).starts_with(own.root));
     let mut roots = roots(host);
     roots.retain(|name, root| name != DEFAULT || chosen(host).is_some() || !is_within(root));
     roots

@@ -10,7 +10,8 @@ use proto::cri::{
 use super::{POD_UID, connect, sandboxes};
 use crate::cluster::eviction;
 use crate::config::Component;
-use crate::node::{Host, help_lacks};
+use crate::node::help_lacks;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 const FLAG: &str = "--suspend-pods";

@@ -338,7 +338,7 @@ fn only_a_file_that_precedes_the_setup_keeps_a_host_from_the_usual_cni_directori
 fn a_lab_has_a_real_hosts_paths_unless_an_earlier_release_made_the_node() {
     let mut fixture = Fixture::new((1, 6), "{}");
     fixture.host.supervisor = Supervisor::Lab;
-    let socket = |fixture: &Fixture| Containerd::of(&fixture.host).unwrap().socket;
+    let socket = |fixture: &Fixture| Containerd::on(&fixture.host).unwrap().socket;
     assert_eq!(socket(&fixture), Containerd::HOST.socket);
     fixture.put("/var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes", "");
     assert_eq!(socket(&fixture), Containerd::LAB.socket);

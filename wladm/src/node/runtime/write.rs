@@ -12,11 +12,11 @@ use sha2::{Digest, Sha256};
 use super::installed::Installed;
 use super::plan::{self, Plan};
 use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, gvisor, registries, snapshotters};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, Version};
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::text::{comma_separated, hex};
 use crate::toml::{Toml, dotted, key};
 use crate::{command, files, image};
@@ -37,7 +37,7 @@ struct Record {
     /// The configuration file.
     text: String,
     /// The cluster as last applied on this host. The agent's copy may be ahead of that.
-    cluster: Cluster,
+    cluster: ClusterRecord,
     containerd_version: Version,
     discovered: BTreeMap<String, Handler>,
     usable_handlers: BTreeSet<String>,
@@ -45,7 +45,7 @@ struct Record {
 
 /// Writes containerd's configuration and the pause image. Returns notes for the user.
 pub(in crate::node) fn write_files(host: &Host) -> Result<Vec<String>> {
-    let Some(containerd) = Containerd::of(host) else { return Ok(Vec::new()) };
+    let Some(containerd) = Containerd::on(host) else { return Ok(Vec::new()) };
     let archive = host.path(PAUSE_ARCHIVE);
     fs::create_dir_all(archive.parent().context("the archive is in a directory")?)?;
     image::pause::write(&archive, PAUSE_IMAGE)?;
@@ -54,7 +54,7 @@ pub(in crate::node) fn write_files(host: &Host) -> Result<Vec<String>> {
 
 /// Fails if [`write_files`] would reject the settings. It changes nothing.
 pub(in crate::node) fn validate(host: &Host) -> Result<()> {
-    let Some(containerd) = Containerd::of(host) else { return Ok(()) };
+    let Some(containerd) = Containerd::on(host) else { return Ok(()) };
     checked_plan(host, containerd, &Installed::detect()?).map(drop).context("cannot configure containerd")
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn is_current(host: &Host) -> Result<bool> {
 /// Writes the configuration again unless it [`is_current`]. A cluster configuration that has not been applied on this
 /// host stays unapplied. Returns notes for the user.
 pub(crate) fn refresh(host: &Host) -> Result<Vec<String>> {
-    match (Containerd::of(host), Record::read(host)?) {
+    match (Containerd::on(host), Record::read(host)?) {
         (Some(containerd), Some(record)) if !is_current(host)? => {
             write_config(&Host { cluster: record.cluster, ..host.clone() }, containerd, &Installed::detect()?)
         }
@@ -78,12 +78,12 @@ pub(crate) fn refresh(host: &Host) -> Result<Vec<String>> {
 
 /// containerd's configuration file as it is now.
 pub(crate) fn read_config(host: &Host) -> Result<Option<String>> {
-    Containerd::of(host).map_or(Ok(None), |containerd| files::read_optional(&host.path(containerd.config)))
+    Containerd::on(host).map_or(Ok(None), |containerd| files::read_optional(&host.path(containerd.config)))
 }
 
 /// Puts back a file from [`read_config`], for a rollback. Returns notes on edits made since.
 pub(crate) fn restore_config(host: &Host, text: &str) -> Result<Vec<String>> {
-    let Some(containerd) = Containerd::of(host) else { return Ok(Vec::new()) };
+    let Some(containerd) = Containerd::on(host) else { return Ok(Vec::new()) };
     let mut notes = Vec::new();
     if let Some(present) = read_config(host)?.filter(|present| present != text && !is_unedited(present)) {
         let copy = edits::save_copy(host, "containerd.toml", &present)?;

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Component;
 use crate::format::Format;
+use crate::node::host::Host;
+use crate::node::ingress;
 use crate::node::journal::JournalFile;
-use crate::node::{Host, ingress};
 
 /// `fenced.json`, which exists while the member must not serve.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

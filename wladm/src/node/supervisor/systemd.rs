@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn logind_waits_for_the_configured_grace_period() {
-        let (mut host, kubelet) = (crate::node::Host::example(Path::new("/")), Component::Kubelet);
+        let (mut host, kubelet) = (crate::node::host::Host::example(Path::new("/")), Component::Kubelet);
         host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=240s".to_owned()]);
         let text = needed_delay(&crate::node::services::component(&host, kubelet)).map(logind_text);
         assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=243000ms\n"));
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn services_need_their_disks_and_a_start_after_a_late_mount() {
-        let mut service = crate::node::services::agent(&crate::node::Host::example(Path::new("/")));
+        let mut service = crate::node::services::agent(&crate::node::host::Host::example(Path::new("/")));
         service.arguments.push("--local-volume-dir=mnt/my $ssd/1%".to_owned());
         let text = drop_in_text(&service, &[]);
         assert!(text.contains("\n[Unit]\nRequiresMountsFor=\"/mnt/my $ssd/1%%\"\n[Service]\n"), "{text}");
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_drop_in_is_read_back_as_it_was_written() {
-        let mut service = crate::node::services::agent(&crate::node::Host::example(Path::new("/")));
+        let mut service = crate::node::services::agent(&crate::node::host::Host::example(Path::new("/")));
         service.arguments.push(r#"--a=x<10% "$HOME" \n \"#.to_owned());
         let texts = ["http://u:hunter2@p", "http://q"]
             .map(|url| drop_in_text(&service, &[("HTTPS_PROXY".into(), url.into())]));
@@ -310,11 +310,12 @@ mod tests {
 
     #[test]
     fn every_service_has_a_unit() {
-        let (mut host, binaries) = (crate::node::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
+        let (mut host, binaries) =
+            (crate::node::host::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
         host.binaries.directory = binaries.path().to_owned();
         fs::write(binaries.path().join("windlass-ingress"), "").unwrap();
         host.cluster.defaults = crate::cluster::generations::CURRENT_DEFAULTS;
-        let services = crate::node::services::all(&host);
+        let services = crate::node::services::desired(&host);
         assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), UNITS.map(|(name, _)| name));
     }
 }

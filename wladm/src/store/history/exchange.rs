@@ -25,8 +25,8 @@ use super::{Lineage, LocalHistory};
 use crate::cluster::info;
 use crate::format::Format;
 use crate::machine::{Machine, STORE_PORT};
-use crate::node::Host;
 use crate::node::data_directory::DataDirectory;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::members::{self, StoreCredentials, call};
 

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Lineage, Replaced};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::machine::Machine;
 use crate::node::supervisor::fence::Successor;
 
@@ -53,7 +53,7 @@ impl Survey {
     }
 
     /// The history that is proved to have replaced this member's, unless the user has overruled it.
-    pub(crate) fn successor(&self, cluster: &Cluster, overruled: &[u64]) -> Option<Successor> {
+    pub(crate) fn successor(&self, cluster: &ClusterRecord, overruled: &[u64]) -> Option<Successor> {
         // A removed member speaks for nobody. If the member still has this history, a clone of its disk was restored.
         let has_left =
             |name: &str| cluster.store_members().any(|member| member.name == name) && !self.has_fellow(name);
@@ -80,7 +80,7 @@ impl Survey {
     }
 
     /// Whether all members of `cluster` run with this history.
-    pub(crate) fn is_complete(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn is_complete(&self, cluster: &ClusterRecord) -> bool {
         self.revision.is_some() && cluster.store_members().all(|member| self.has_fellow(&member.name))
     }
 

@@ -2,7 +2,7 @@
 
 use super::survey::{Sighting, Survey};
 use super::*;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::files;
 use crate::machine::PKI;
 use crate::pki::keys::Keys;
@@ -11,11 +11,11 @@ fn machine(number: u8) -> Machine {
     Machine { name: format!("cp{number}"), address: [192, 0, 2, 10 + number].into(), control_plane: true }
 }
 
-fn cluster() -> Cluster {
-    Cluster {
+fn cluster() -> ClusterRecord {
+    ClusterRecord {
         control_planes: vec![machine(1), machine(2)],
         witnesses: vec![machine(3)],
-        ..Cluster::default()
+        ..ClusterRecord::default()
     }
 }
 
@@ -156,7 +156,7 @@ fn a_member_keeps_credentials_for_each_ca_that_an_archive_may_have() {
     for rotations in 0..2 {
         let root = tempfile::tempdir().unwrap();
         let host = Host::example(root.path());
-        crate::node::leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        crate::node::leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
 
         for _ in 0..2 {
             local.update(&host, &seen_from_cp1(Vec::new()));

@@ -14,7 +14,7 @@ use super::{Goal, Group, Trials};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::{self, Pace};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
 const MAX_PARALLEL_TRIALS: usize = 8;

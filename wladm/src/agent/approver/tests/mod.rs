@@ -9,7 +9,7 @@ use super::*;
 use crate::cluster::address_proof::Response;
 use crate::cluster::token::NodeScope;
 use crate::config::Component;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// `names` are `DNS:…` and `IP:…`, as openssl writes them.
 fn parsed(name: &str, group: Option<&str>, names: &[&str]) -> Result<Request> {
@@ -32,7 +32,7 @@ fn of_node(node: &str, names: &[&str]) -> Request {
     parsed(&format!("system:node:{node}"), Some("system:nodes"), names).unwrap()
 }
 
-fn cluster() -> Cluster {
+fn cluster() -> ClusterRecord {
     let mut cluster = Host::example("/".as_ref()).cluster;
     let config = &mut cluster.config;
     config.extra_sans =

@@ -25,7 +25,7 @@ fn an_address_goes_to_the_host_that_responds_there() {
         ["ca"; 2].map(|name| Ca::create(name).and_then(|ca| Ca::new(&ca.public, &ca.private)).unwrap());
     let (key, other) = (new_key().unwrap(), new_key().unwrap());
     let request = Request::parse(subject("w1", ADDRESS).request(&key).unwrap().as_bytes()).unwrap();
-    let usual = Cluster { ca: ca.certificate.clone(), ..cluster() };
+    let usual = ClusterRecord { ca: ca.certificate.clone(), ..cluster() };
     let mut hardened = usual.clone();
     hardened.config.profile = Profile::Hardened;
     // Approved in an upgraded, a new and a hardened cluster; and whether it is a renewal.

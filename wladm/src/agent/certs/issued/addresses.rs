@@ -9,18 +9,22 @@ use client::Client;
 
 use super::Record;
 use crate::cluster::claims::{self, Claim, NodeIdentity};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::cluster::{NAMESPACE, reserved};
 
 /// Fails if the change from `before` to `after` reserves a name or address for which a worker has a serving certificate.
-pub async fn ensure_reservable(client: &Client, before: &Cluster, after: &Cluster) -> Result<()> {
+pub(crate) async fn check_reservable(
+    client: &Client,
+    before: &ClusterRecord,
+    after: &ClusterRecord,
+) -> Result<()> {
     let (claims, nodes) = (claims::list(client, false).await?, NodeIdentity::list(client).await?);
     check(before, after, &effective_claims(before, claims, &nodes), &super::list(client, before).await?)
 }
 
 /// The claims in force. A worker of 0.2.0, or a readmitted one, claims no address until it renews its serving
 /// certificate, so those that it reports stand in.
-fn effective_claims(cluster: &Cluster, mut claims: Vec<Claim>, nodes: &[NodeIdentity]) -> Vec<Claim> {
+fn effective_claims(cluster: &ClusterRecord, mut claims: Vec<Claim>, nodes: &[NodeIdentity]) -> Vec<Claim> {
     let mut unclaimed: HashMap<_, _> = nodes.iter().map(|node| (node.metadata.name.clone(), node)).collect();
     claims.retain(|claim| !claim.has_ended(unclaimed.get(&claim.node).copied()));
     let claimed = claims.iter().filter(|claim| !claim.addresses.is_empty()).map(|claim| &claim.node);
@@ -35,7 +39,7 @@ fn effective_claims(cluster: &Cluster, mut claims: Vec<Claim>, nodes: &[NodeIden
     claims
 }
 
-fn check(before: &Cluster, after: &Cluster, claims: &[Claim], records: &[Record]) -> Result<()> {
+fn check(before: &ClusterRecord, after: &ClusterRecord, claims: &[Claim], records: &[Record]) -> Result<()> {
     let is_taken = |address: IpAddr| {
         reserved::check_address(after, address).is_err() && reserved::check_address(before, address).is_ok()
     };
@@ -69,7 +73,7 @@ fn check(before: &Cluster, after: &Cluster, claims: &[Claim], records: &[Record]
 mod tests {
     use super::*;
     use crate::machine::Machine;
-    use crate::node::Host;
+    use crate::node::host::Host;
 
     #[test]
     fn a_reported_address_counts_only_for_a_worker_that_claims_none() {

@@ -8,7 +8,8 @@ use client::Client;
 use tokio::time::{Instant, sleep};
 
 use super::{ClientKey, Issued, Record};
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 use crate::pki::BACKDATE;
 use crate::pki::keys::CLUSTER_CA;
 use crate::task::HostWatch;
@@ -50,7 +51,7 @@ fn own_keys(host: &Host) -> Result<Vec<Issued<ClientKey>>> {
             continue;
         }
         // An unreadable leaf is recorded after its renewal.
-        let Ok(chain) = leaf.read(host) else { continue };
+        let Ok(chain) = leaf.chain(host) else { continue };
         let value = ClientKey { user: chain[0].user(), pin: chain[0].pin()? };
         keys.push(Issued { value, time: chain[0].not_before + BACKDATE, expires: chain[0].not_after });
     }
@@ -67,7 +68,7 @@ mod tests {
     fn the_leaves_of_shared_users_are_recorded() {
         let root = tempfile::tempdir().unwrap();
         let host = Host::example(root.path());
-        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        leaves::issue_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
         let keys = own_keys(&host).unwrap();
         for user in [
             "admin",

@@ -18,7 +18,7 @@ use self::record::FORMAT;
 pub(crate) use self::record::{ClientKey, Issued, Record};
 use crate::cluster::NAMESPACE;
 use crate::cluster::claims::NodeIdentity;
-use crate::cluster::record::{Cluster, named};
+use crate::cluster::record::{ClusterRecord, named};
 use crate::cluster::revocations::Revocation;
 use crate::config::Component;
 use crate::pki::certificate::Certificate;
@@ -30,7 +30,7 @@ const ENTRY: &str = "issued.json";
 const SIGNING_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
 /// The entry for a CSR that is approved now.
-pub(crate) fn approved<T>(value: T, cluster: &Cluster) -> Result<Issued<T>> {
+pub(crate) fn approved<T>(value: T, cluster: &ClusterRecord) -> Result<Issued<T>> {
     let flag = cluster.config.extra_flag(Component::ControllerManager, "cluster-signing-duration");
     let lifetime =
         flag.and_then(|text| process::flags::duration(text).ok()).unwrap_or(cluster.config.lifetime());
@@ -41,7 +41,7 @@ pub(crate) fn approved<T>(value: T, cluster: &Cluster) -> Result<Issued<T>> {
 /// Changes the record of `node`, and deletes it once it is empty. Fails on a conflict.
 pub(crate) async fn update(
     client: &Client,
-    cluster: &Cluster,
+    cluster: &ClusterRecord,
     node: &str,
     change: impl FnOnce(&mut Record) -> Result<()>,
 ) -> Result<()> {
@@ -70,7 +70,11 @@ pub(crate) async fn update(
 }
 
 /// The entries that revoke the recorded keys of `node`.
-pub(crate) async fn revocations(client: &Client, cluster: &Cluster, node: &str) -> Result<Vec<Revocation>> {
+pub(crate) async fn revocations(
+    client: &Client,
+    cluster: &ClusterRecord,
+    node: &str,
+) -> Result<Vec<Revocation>> {
     let (records, nodes) = (list(client, cluster).await?, NodeIdentity::list(client).await?);
     let control_planes = cluster.store_members().map(|one| &*one.name);
     let members: HashSet<_> = nodes.iter().map(|one| &*one.metadata.name).chain(control_planes).collect();
@@ -78,7 +82,7 @@ pub(crate) async fn revocations(client: &Client, cluster: &Cluster, node: &str) 
 }
 
 /// All records, with only the entries whose certificates may still be valid.
-async fn list(client: &Client, cluster: &Cluster) -> Result<Vec<Record>> {
+async fn list(client: &Client, cluster: &ClusterRecord) -> Result<Vec<Record>> {
     let options = ListOptions { labels: LABEL.to_owned(), ..ListOptions::default() };
     let objects = client.api::<ConfigMap>().list(NAMESPACE, &options).await?;
     let mut records: Vec<_> = objects.iter().map(decode).collect::<Result<_>>()?;
@@ -87,7 +91,7 @@ async fn list(client: &Client, cluster: &Cluster) -> Result<Vec<Record>> {
     Ok(records)
 }
 
-fn oldest_trusted(cluster: &Cluster) -> Timestamp {
+fn oldest_trusted(cluster: &ClusterRecord) -> Timestamp {
     trusted_since(&Certificate::parse_all(&cluster.ca).unwrap_or_default(), cluster)
 }
 
@@ -102,7 +106,7 @@ fn decode(object: &ConfigMap) -> Result<Record> {
 }
 
 /// The time before which no certificate that is still trusted was issued.
-pub(crate) fn trusted_since(cas: &[Certificate], cluster: &Cluster) -> Timestamp {
+pub(crate) fn trusted_since(cas: &[Certificate], cluster: &ClusterRecord) -> Timestamp {
     // Only a CA from a rotation is known to be backdated.
     let created = |ca: &Certificate| match ca.subject.name.starts_with("ca-20") {
         true => ca.not_before + crate::pki::BACKDATE,
@@ -111,6 +115,6 @@ pub(crate) fn trusted_since(cas: &[Certificate], cluster: &Cluster) -> Timestamp
     cas.iter().map(created).min().filter(|_| !has_own_client_cas(cluster)).unwrap_or_default()
 }
 
-pub(crate) fn has_own_client_cas(cluster: &Cluster) -> bool {
+pub(crate) fn has_own_client_cas(cluster: &ClusterRecord) -> bool {
     cluster.config.extra_flag(crate::config::Component::Apiserver, "client-ca-file").is_some()
 }

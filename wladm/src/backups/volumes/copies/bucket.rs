@@ -10,7 +10,7 @@ use super::index::{FORMAT, Index, SUFFIX};
 use super::retention::Retention;
 use crate::backups::catalog::{self, Name};
 use crate::backups::s3::{Bucket, CANNOT_LIST};
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// How many indexes a recovery reads, from the newest. Only a bucket from which nothing expires has more.
 const MAX_INDEXES: usize = 500;

@@ -17,7 +17,7 @@ use crate::backups::blocking::detached;
 use crate::backups::catalog::{Name, SCHEDULED};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// With an archive on two control planes, each of its volumes has a copy away from its own host.
 const WANTED_HOLDERS: usize = 2;

@@ -2,14 +2,14 @@
 
 use super::directory::Directory;
 use crate::backups::volumes::volume::{self, Volume};
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::health::Failure;
 use crate::health::backups::{Series, printable};
 
 impl Directory {
     /// One warning for all volumes without a recoverable copy, one for those whose newest may be inconsistent, and one
     /// for each control plane that cannot mirror.
-    pub(crate) fn warnings(&self, cluster: &Cluster, volumes: &[Volume]) -> Vec<Failure> {
+    pub(crate) fn warnings(&self, cluster: &ClusterRecord, volumes: &[Volume]) -> Vec<Failure> {
         let mut unsaved = Vec::new();
         let mut doubtful = Vec::new();
         for volume in volumes.iter().filter(|volume| volume.node().is_some() && !volume.is_being_reclaimed())
@@ -73,7 +73,7 @@ impl Directory {
     }
 }
 
-fn no_copy(cluster: &Cluster, volumes: &[&Volume]) -> Failure {
+fn no_copy(cluster: &ClusterRecord, volumes: &[&Volume]) -> Failure {
     let first = cluster.control_planes.first().map_or("", |machine| &machine.name);
     let has_no_other_place = cluster.control_planes.len() == 1
         && cluster.config.backup.s3.is_none()

@@ -19,7 +19,7 @@ use super::local;
 use crate::backups::catalog;
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
-use crate::node::Host;
+use crate::node::host::Host;
 
 pub(super) const FORMAT: Format = Format { name: "archive holdings", version: 1 };
 /// Compressed, so that a ConfigMap holds some 30,000 copies.

@@ -14,7 +14,7 @@ use crate::backups::archive::Archive;
 use crate::backups::catalog::{self, Name};
 use crate::backups::encryption::Identities;
 use crate::files;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// Hosts may share the backup directory, so each has its own subdirectory for the archives that it fetches.
 const MIRROR_PREFIX: &str = "mirror-";

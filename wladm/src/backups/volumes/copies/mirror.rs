@@ -21,7 +21,8 @@ use crate::backups::volumes::socket::Socket;
 use crate::backups::volumes::transfer::{self, Connection, MAX_TRANSFER_TIME, Transfers, respond, response};
 use crate::backups::volumes::wire::{CHUNK_BYTES, read_line, write_line};
 use crate::files;
-use crate::node::{Host, data_links};
+use crate::node::data_links;
+use crate::node::host::Host;
 
 /// The Node annotation that invites a control plane to send an archive.
 pub(crate) const INVITATION: &str = "windlass.dev/archive-transfer";

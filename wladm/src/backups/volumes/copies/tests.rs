@@ -26,7 +26,7 @@ use crate::backups::volumes::volume::Volume;
 use crate::config::{Component, S3Config};
 use crate::files;
 use crate::machine::PKI;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::pki::keys::Keys;
 
 const INDEX_V1: &str = include_str!("../../../../testdata/archive-index-v1.json");

@@ -11,7 +11,8 @@ use super::report::{QUERY, REPORT, Report, annotation, ordered_volumes};
 use crate::backups::annotations::annotate;
 use crate::backups::blocking::detached;
 use crate::backups::volumes::volume::Volume;
-use crate::node::{Host, data_links};
+use crate::node::data_links;
+use crate::node::host::Host;
 use crate::task::HostWatch;
 
 /// Runs until `nodes`, which has this host's Node, is closed.

@@ -17,7 +17,7 @@ use crate::backups::annotations::annotate;
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::{self, NAMESPACE};
 use crate::health::backups::printable;
-use crate::node::Host;
+use crate::node::host::Host;
 
 /// The ConfigMap of the move in progress.
 pub(crate) const MOVE_JOURNAL: &str = "windlass-volume-move";

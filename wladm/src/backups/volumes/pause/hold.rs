@@ -19,7 +19,7 @@ use super::Problem;
 use super::hooks::PodHooks;
 use super::runner::Runner;
 use crate::backups::blocking::detached;
-use crate::node::Host;
+use crate::node::host::Host;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long pods stay paused for a control plane that has lost power.

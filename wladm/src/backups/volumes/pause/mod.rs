@@ -30,7 +30,7 @@ use super::transfer::Transfers;
 use super::tree::Stats;
 use super::volume::Volume;
 use crate::cluster::eviction;
-use crate::config::Backup;
+use crate::config::BackupConfig;
 use crate::health::backups::printable;
 
 /// A post hook undoes its pre hook, so it always gets the default timeout of one.
@@ -61,6 +61,7 @@ pub(super) struct Problem {
 pub(super) struct Pauser {
     stopper: Box<dyn PodStopper>,
     time: TimeShares,
+    consistent_copies: Option<bool>,
     /// Set once a pod may have been stopped, or a hook run.
     has_paused: Arc<AtomicBool>,
 }
@@ -93,8 +94,13 @@ pub(super) async fn groups(client: &Client, volumes: &[Volume]) -> Vec<Vec<Volum
 }
 
 impl Pauser {
-    pub(super) fn new(stopper: Box<dyn PodStopper>, config: &Backup) -> Self {
-        Self { stopper, time: TimeShares::new(config), has_paused: Arc::default() }
+    pub(super) fn new(stopper: Box<dyn PodStopper>, config: &BackupConfig) -> Self {
+        Self {
+            stopper,
+            time: TimeShares::new(config),
+            consistent_copies: config.consistent_copies,
+            has_paused: Arc::default(),
+        }
     }
 
     pub(super) fn has_paused(&self) -> Arc<AtomicBool> {
@@ -107,7 +113,8 @@ impl Pauser {
         let Some((namespace, node)) = namespace(&group[0]).zip(group[0].node()) else { return pause };
         let started = Instant::now();
         let deadline = started + self.time.remaining(&namespace);
-        let site = Site { group, namespace: &namespace, node, deadline };
+        let site =
+            Site { group, namespace: &namespace, node, deadline, consistent_copies: self.consistent_copies };
 
         // If the stop fails, hooks are the next best.
         if let Err(error) = self.stop_pods(transfers, &site, &mut pause) {
@@ -118,7 +125,9 @@ impl Pauser {
         }
 
         // Until the administrator opts in, a chart's annotations must not make its copies count for less than before.
-        if !pause.problems.is_empty() && transfers.runtime.block_on(settings::is_off(&transfers.client)) {
+        if !pause.problems.is_empty()
+            && transfers.runtime.block_on(settings::is_off(&transfers.client, self.consistent_copies))
+        {
             pause.warnings.extend(pause.problems.drain(..).map(|problem| problem.reason));
         }
 
@@ -295,6 +304,7 @@ struct Site<'a> {
     node: &'a str,
     /// When the namespace's time is used up.
     deadline: Instant,
+    consistent_copies: Option<bool>,
 }
 
 impl Site<'_> {
@@ -317,7 +327,7 @@ impl Site<'_> {
 
     /// The time that hooks or a stop may take. Fails if they may not run.
     async fn permit(&self, client: &Client) -> Result<Duration> {
-        settings::ensure_enabled(client).await?;
+        settings::ensure_enabled(client, self.consistent_copies).await?;
 
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         ensure!(!remaining.is_zero(), "the namespace has used up its time for hooks and stops");

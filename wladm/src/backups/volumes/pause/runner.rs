@@ -18,7 +18,7 @@ use super::hooks::{Hook, PodHooks};
 use crate::files;
 use crate::format::Format;
 use crate::machine::ETC;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::runtime::exec::{Exec, Exit, Presence};
 use crate::task::HostWatch;
 

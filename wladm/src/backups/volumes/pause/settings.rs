@@ -1,7 +1,6 @@
 //! The administrator's switch for hooks and stops, and a claim's request to stop its pods.
 //!
-//! The switch is not in the cluster's configuration: every archive holds that, and an earlier release rejects an
-//! archive whose configuration has an unknown field.
+//! The switch is `backup.consistentCopies`. While that is unset, the ConfigMap of release 0.4.0 decides.
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key};
@@ -12,17 +11,28 @@ use crate::cluster::NAMESPACE;
 
 const CONFIG_MAP: &str = "windlass-backup";
 const SWITCH: &str = "consistentCopies";
+const OFF: &str =
+    "consistent copies are off; `backup.consistentCopies: true` in the cluster's configuration turns them on";
 const METHOD: &str = "local.windlass.dev/backup";
 const STOP_PODS: &str = "stop-pods";
 
 /// Fails unless the administrator lets backups run hooks and stop pods.
-pub(super) async fn ensure_enabled(client: &Client) -> Result<()> {
+pub(super) async fn ensure_enabled(client: &Client, configured: Option<bool>) -> Result<()> {
+    if let Some(is_on) = configured {
+        ensure!(is_on, OFF);
+        return Ok(());
+    }
+
     let map = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, CONFIG_MAP)).await;
     check_switch(map.with_context(|| format!("cannot read the ConfigMap {NAMESPACE}/{CONFIG_MAP}"))?)
 }
 
 /// Whether the administrator has not opted in. An unreadable or misspelled switch is not known to be off.
-pub(super) async fn is_off(client: &Client) -> bool {
+pub(super) async fn is_off(client: &Client, configured: Option<bool>) -> bool {
+    if let Some(is_on) = configured {
+        return !is_on;
+    }
+
     let map = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, CONFIG_MAP)).await;
     map.is_ok_and(|map| {
         let data = map.and_then(|map| map.data).unwrap_or_default();
@@ -47,9 +57,7 @@ fn check_switch(map: Option<ConfigMap>) -> Result<()> {
 
     match (value.as_deref().map(str::trim), data.keys().next()) {
         (None, Some(other)) => bail!("{origin} has the key {other}, but not {SWITCH}"),
-        (None | Some("false"), _) => {
-            bail!("consistent copies are off; {SWITCH}=true in {origin} turns them on")
-        }
+        (None | Some("false"), _) => bail!(OFF),
         (Some(value), _) => ensure!(value == "true", "{SWITCH} in {origin} must be true or false"),
     }
     Ok(())

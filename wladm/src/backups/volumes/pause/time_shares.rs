@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::Backup;
+use crate::config::BackupConfig;
 
 /// A namespace's pre hooks and stops may take this part of the time that the others have left, and its post hooks as
 /// much again. Neither is charged to their nodes.
@@ -18,7 +18,7 @@ pub(super) struct TimeShares {
 }
 
 impl TimeShares {
-    pub(super) fn new(config: &Backup) -> Self {
+    pub(super) fn new(config: &BackupConfig) -> Self {
         let interval =
             config.volumes.as_ref().map_or(Duration::MAX, |volumes| volumes.interval.0.unsigned_abs());
         let window = config.node_timeout().min(interval.max(MIN_SCHEDULE_WINDOW));
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn any_number_of_slow_namespaces_leaves_a_quarter_for_the_copies() {
-        let mut time = TimeShares::new(&Backup::default());
+        let mut time = TimeShares::new(&BackupConfig::default());
         assert_eq!(time.remaining("first"), Duration::from_mins(15));
 
         for namespace in (0..50).map(|number| number.to_string()) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::record::Cluster;
+use crate::cluster::record::ClusterRecord;
 use crate::commands::apply::hosts::Hosts;
 use crate::commands::apply::precondition::Precondition;
 use crate::commands::apply::remote::Request;
@@ -18,7 +18,7 @@ use crate::commands::model::labels::NodeMetadata;
 use crate::commands::model::observed::{
     ClusterView, ControlPlaneView, HostState, Member, NodeView, ReleaseState, ServiceView,
 };
-use crate::config::Config;
+use crate::config::ClusterConfig;
 use crate::health::host_report::HostReport;
 use crate::machine::Machine;
 use crate::node::leaves::KUBELET_CLIENT;
@@ -40,7 +40,7 @@ pub(super) struct Installation {
     /// Whether a restore elsewhere has stopped its store member.
     pub is_fenced: bool,
     pub release: u32,
-    pub config: Option<Config>,
+    pub config: Option<ClusterConfig>,
     pub settings: HostSettings,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct World {
     pub off: BTreeSet<String>,
     pub staged: BTreeMap<String, u32>,
     /// The stored configuration; `None` before the cluster exists.
-    pub config: Option<Config>,
+    pub config: Option<ClusterConfig>,
     pub voters: BTreeSet<String>,
     /// The store members that are in the record, and have no vote yet.
     pub learners: BTreeSet<String>,
@@ -150,7 +150,7 @@ impl World {
         assert!(all_run || self.has_quorum_without(name), "restarting {name} loses the quorum");
     }
 
-    fn configure(&mut self, name: &str, config: Option<Config>) -> Result<()> {
+    fn configure(&mut self, name: &str, config: Option<ClusterConfig>) -> Result<()> {
         ensure!(self.runs(name), "{name} takes no order");
         if self.own(name).config.take() != config {
             self.restart(name);
@@ -163,7 +163,7 @@ impl World {
     fn install(
         &mut self,
         host: &HostSpec,
-        config: Option<Box<Config>>,
+        config: Option<Box<ClusterConfig>>,
         joined: bool,
         has_store: bool,
     ) -> Result<()> {
@@ -232,11 +232,11 @@ impl World {
         ClusterView {
             observer: observer.to_owned(),
             error: (!self.has_quorum()).then(String::new),
-            record: Cluster {
+            record: ClusterRecord {
                 config: self.config.clone().unwrap(),
                 control_planes,
                 witnesses,
-                ..Cluster::default()
+                ..ClusterRecord::default()
             },
             control_planes: members().map(plane).collect(),
             is_unused: !self.is_used,
@@ -457,7 +457,7 @@ impl Hosts for RefCell<World> {
         self.borrow_mut().respond(host, request)
     }
 
-    async fn kubeconfig(&self, _: &Cluster) -> Option<UserKubeconfig> {
+    async fn kubeconfig(&self, _: &ClusterRecord) -> Option<UserKubeconfig> {
         let world = self.borrow();
         let error = (!world.kubeconfig_works()).then(String::new);
         let present =

@@ -11,8 +11,9 @@ use crate::format::Format;
 use crate::health::Failure;
 use crate::machine::Machine;
 use crate::node::data_directory::aside_name;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
-use crate::node::{Host, services};
+use crate::node::services;
 use crate::suggestion::quote;
 
 /// `restore.json`, which exists while a restore is unfinished.

@@ -22,9 +22,10 @@ use crate::commands::prompt;
 use crate::commands::setup::HostArgs;
 use crate::config::Component;
 use crate::node::data_directory::DataDirectory;
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{self, Host, StoreStart, preflight, services};
+use crate::node::{self, StoreStart, preflight, services};
 use crate::progress::Progress;
 use crate::store::history::LocalHistory;
 use crate::suggestion::suggest;
@@ -130,7 +131,7 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
             args.host.readdress(&mut host)?;
             Host { cluster: cluster.clone(), ..host }
         }
-        None => args.host.plan(cluster.clone(), true, None)?,
+        None => args.host.describe(cluster.clone(), true, None)?,
     };
     make_only_control_plane(&mut host);
     store_binary::ensure_windlass(&host)?;

@@ -8,8 +8,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::machine::{Machine, STORE_PORT};
+use crate::node::host::Host;
+use crate::node::members;
 use crate::node::preflight::Problems;
-use crate::node::{Host, members};
 
 /// Timeout for another member's store to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,15 +10,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Precondition
 use super::journal::{Journal, Stage};
 use crate::backups::archive::Archive;
 use crate::backups::store_binary::StoreBinary;
-use crate::cluster::record::{self, Cluster};
+use crate::cluster::record::{self, ClusterRecord};
 use crate::cluster::{self, shared_keys};
 use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::{Machine, PKI};
 use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Host, hardened, leaves, services};
+use crate::node::{hardened, leaves, services};
 use crate::orders::order::{self, Order};
 use crate::progress::Progress;
 use crate::store::history::{LocalHistory, exchange};
@@ -61,7 +62,7 @@ impl RestorePlan {
         host.save_cluster()?;
         // The stored configuration may be newer than the copy in the manifest.
         if host.cluster.config != self.archive.manifest.cluster.config {
-            leaves::sign_all(host, &host.keys()?)?;
+            leaves::issue_all(host, &host.keys()?)?;
             setup::start_runtime(host, progress)?;
         }
 
@@ -119,7 +120,7 @@ impl RestorePlan {
         progress.show("Loading the archive");
         let keys = &self.archive.manifest.keys;
         keys.write(&host.path(PKI))?;
-        leaves::sign_all(host, keys)?;
+        leaves::issue_all(host, keys)?;
         hardened::write_files(host)?;
         self.binary.restore(host, &self.archive, bump(self.revision, Timestamp::now()))?;
         journal.record_stage(Stage::Loaded, host)
@@ -134,12 +135,12 @@ fn bump(revision: i64, now: Timestamp) -> i64 {
 
 /// Makes `host` the only control plane in the stored record. The others' Nodes are deleted first, while the record
 /// still names them.
-async fn adopt(client: &Client, host: &Host) -> Result<Cluster> {
+async fn adopt(client: &Client, host: &Host) -> Result<ClusterRecord> {
     // A lab of the first release has neither the record nor the shared keys.
     host.cluster.publish(client).await?;
     shared_keys::publish(client, &host.keys()?).await?;
-    let stored = Cluster::fetch(client).await?;
-    cluster::apply_manifests(client, &stored.config).await?;
+    let stored = ClusterRecord::fetch(client).await?;
+    cluster::apply_builtins(client, &stored.config).await?;
     let nodes = client.api::<Node>();
     for lost in stored.control_planes.iter().filter(|one| one.name != host.machine.name) {
         if let Some(node) = nodes.get(&Key::new("", &lost.name)).await? {
@@ -162,12 +163,12 @@ async fn adopt(client: &Client, host: &Host) -> Result<Cluster> {
             }
         }
     }
-    let alone = |cluster: &mut Cluster| {
+    let alone = |cluster: &mut ClusterRecord| {
         cluster.control_planes = vec![host.machine.clone()];
         cluster.witnesses.clear();
         Ok(())
     };
-    Cluster::update(client, alone).await
+    ClusterRecord::update(client, alone).await
 }
 
 /// Fails if the host would take over the Node, and so the pods, of a worker elsewhere.

@@ -16,7 +16,7 @@ use proto::cri::{
 use self::importer::Importer;
 pub use self::importer::with_platform_fallback;
 use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, connect, snapshotters};
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::{command, files};
 
 /// The names of the loaded images, one in each line. The kubelet reads it, as containerd before 1.6.22 reports no pins.
@@ -24,8 +24,8 @@ pub(crate) const PINNED: &str = "/var/lib/windlass/images/pinned";
 const PIN_LABEL: &str = "io.cri-containerd.pinned=pinned";
 
 /// Imports an archive, or standard input for `-`, and pins its images.
-pub fn load(host: &Host, archive: &Path) -> Result<()> {
-    import(host, archive)?.iter().for_each(|name| println!("Loaded {name}"));
+pub fn load(host: &crate::node::Host, archive: &Path) -> Result<()> {
+    import(&host.model(), archive)?.iter().for_each(|name| println!("Loaded {name}"));
     Ok(())
 }
 
@@ -72,7 +72,8 @@ fn sync_snapshots(host: &Host, containerd: Containerd) -> Result<()> {
 }
 
 /// Prints a line for each name of each image.
-pub async fn list(host: &Host) -> Result<()> {
+pub async fn list(host: &crate::node::Host) -> Result<()> {
+    let host = &host.model();
     let mut client = ImageServiceClient::new(connect(host).await?);
     let (pins, mut rows) = (read_pins(host)?, BTreeSet::new());
     for image in client.list_images(ListImagesRequest::default()).await?.into_inner().images {
@@ -92,7 +93,8 @@ pub async fn list(host: &Host) -> Result<()> {
 }
 
 /// Removes each name, and the image with its last name. An ID stands for all names.
-pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
+pub async fn remove(host: &crate::node::Host, names: &[String]) -> Result<()> {
+    let host = &host.model();
     let (containerd, channel) = (own(host)?, connect(host).await?);
     let (mut images, mut runtime) =
         (ImageServiceClient::new(channel.clone()), RuntimeServiceClient::new(channel));
@@ -149,7 +151,7 @@ pub fn qualified(name: &str) -> String {
 }
 
 fn own(host: &Host) -> Result<Containerd> {
-    Containerd::of(host).context("this cluster uses containerRuntimeEndpoint: use that runtime's own tool")
+    Containerd::on(host).context("this cluster uses containerRuntimeEndpoint: use that runtime's own tool")
 }
 
 /// The arguments of a `ctr images` command in the kubelet's namespace.
