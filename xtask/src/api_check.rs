@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::command::output;
 
 /// The commit of the last release.
-const BASELINE: &str = "15ffe95043344293af2fdf1c533477df3f714aff";
+const BASELINE: &str = "cee6e0e236b9b32fd701ea64f84a51684f66c038";
 /// This version must read the rustdoc JSON of the workspace's `rust-version`.
 const TOOL: &str = "cargo-semver-checks@0.51.0";
 /// The tool's exit code for a breaking change.

@@ -11,7 +11,7 @@ use crate::command::output;
 use crate::dist::{self, Architecture};
 
 /// The commit of the release that the upgrade starts from.
-const PREVIOUS_RELEASE: &str = "15ffe950";
+const PREVIOUS_RELEASE: &str = "cee6e0e2";
 const MANIFESTS: [&str; 9] = [
     "addon.yaml",
     "cluster.yaml",
