@@ -30,6 +30,7 @@ mod problems;
 pub mod reserved;
 pub mod rules;
 pub mod services;
+mod subnets;
 pub mod sync;
 pub mod sysctl;
 #[cfg(test)]

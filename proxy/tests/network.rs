@@ -14,6 +14,7 @@ mod limits;
 mod overlay;
 mod policy;
 mod rules;
+mod subnets;
 
 use std::io::ErrorKind;
 use std::sync::LazyLock;

@@ -124,6 +124,16 @@ impl Socket {
         Ok(self.dump_links()?.map(|(link, _)| link).collect())
     }
 
+    /// All interfaces, each with whether it is up, has a carrier, and finds its neighbours by ARP and NDP.
+    pub fn links_with_connection(&mut self) -> io::Result<Vec<(Link, bool)>> {
+        self.dump(libc::RTM_GETLINK, libc::AF_UNSPEC, |ifinfomsg: [u8; 16], fields: &[u8]| {
+            let (link, state) = link(ifinfomsg, fields)?;
+            let flags = i32::from_ne_bytes(ifinfomsg.as_chunks().0[2]);
+            let has_carrier = flags & (libc::IFF_LOWER_UP | libc::IFF_LOOPBACK) == libc::IFF_LOWER_UP;
+            Some((link, state.up && state.has_neighbours && has_carrier))
+        })
+    }
+
     /// The state of each interface, by index.
     pub fn link_states(&mut self) -> io::Result<BTreeMap<u32, LinkState>> {
         Ok(self.dump_links()?.map(|(link, state)| (link.index, state)).collect())

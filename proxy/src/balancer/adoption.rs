@@ -18,7 +18,7 @@ pub(crate) struct Adoption {
 
 impl Adoption {
     /// `None` if neither the snapshot nor a held address identifies the interface.
-    pub(crate) fn plan(Snapshot { node, ranks }: Snapshot, present: &[AddressEntry]) -> Option<Self> {
+    pub(crate) fn plan(Snapshot { node, ranks, .. }: Snapshot, present: &[AddressEntry]) -> Option<Self> {
         let balanced = || present.iter().filter(|entry| is_ours(entry) && !is_served_locally(entry));
         let node = present.iter().find(|entry| Some(entry.address) == node).or_else(|| {
             let link = balanced().next()?.link;
@@ -66,7 +66,9 @@ mod tests {
             let present: Vec<_> = held.iter().copied().chain([1]).map(entry).collect();
             let expected: BTreeSet<_> = held.into_iter().map(address).collect();
             let ranks = Ranks::from([(address(200), 0), (address(201), 0), (address(202), 1)]);
-            for snapshot in [Snapshot { node: Some(address(1)), ranks }, Snapshot::default()] {
+            for snapshot in
+                [Snapshot { node: Some(address(1)), ranks, subnets: Vec::new() }, Snapshot::default()]
+            {
                 let failover = Failover::default();
                 let elected = failover.adopt(Adoption::plan(snapshot, &present).unwrap());
                 assert_eq!(elected.node, Some(address(1)));

@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
 use super::listener::Listener;
-use super::{Failover, announce, hold, link_of};
+use super::{Failover, Interfaces, announce, hold};
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
 
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The load-balancer addresses this node should hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldAddresses {
-    /// The node's own address, which identifies the interface.
+    /// The node's own address, which identifies the interface for addresses outside its subnets.
     pub node: Option<IpAddr>,
     /// The load-balancer addresses.
     pub addresses: BTreeSet<IpAddr>,
@@ -61,9 +61,7 @@ async fn defend_addresses(
 ) -> io::Result<()> {
     let node = held.borrow().node.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let mut socket = Socket::route()?;
-    let present = socket.addresses()?;
-    let link = link_of(&mut socket, &present, node)?.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let mut listener = Listener::open(&link)?;
+    let mut listener = Listener::default();
     // An earlier run may have yielded the addresses.
     let is_holder = || !failover.has_yielded.load(Ordering::SeqCst);
     let mut announcements = interval(ANNOUNCE_INTERVAL);
@@ -73,6 +71,9 @@ async fn defend_addresses(
         if current.addresses.is_empty() || current.node != Some(node) {
             return Ok(());
         }
+        // An interface may have come or gone since the last round.
+        listener.listen_for(Interfaces::read(&mut socket)?.place(node, &current.addresses)?)?;
+
         tokio::select! {
             changed = held.changed() => {
                 if changed.is_err() {
@@ -83,17 +84,25 @@ async fn defend_addresses(
             }
             _ = announcements.tick() => {
                 if is_holder() {
-                    announce(&link, &current.addresses);
+                    announce(&Interfaces::read(&mut socket)?.place(node, &current.addresses)?);
                 }
             }
-            claimed = listener.next_claim() => {
+            claimed = next_conflict(&listener, is_holder) => {
                 let claimed = claimed?;
-                if is_holder() && current.addresses.contains(&claimed) {
-                    resolve_conflict(&mut socket, node, claimed, held, cluster, failover).await?;
-                    // The claims that were queued meanwhile are outdated.
-                    listener = Listener::open(&link)?;
-                }
+                resolve_conflict(&mut socket, node, claimed, held, cluster, failover).await?;
+                // The claims that were queued meanwhile are outdated.
+                listener = Listener::default();
             }
+        }
+    }
+}
+
+/// Waits for a claim that is made while this node is the holder.
+async fn next_conflict(listener: &Listener, is_holder: impl Fn() -> bool) -> io::Result<IpAddr> {
+    loop {
+        let claimed = listener.next_claim().await?;
+        if is_holder() {
+            return Ok(claimed);
         }
     }
 }
@@ -127,10 +136,7 @@ async fn resolve_conflict(
     let added = hold(socket, node, &failover.desired(&current.addresses))?;
     if added.is_empty() && current.addresses.contains(&claimed) {
         debug!(address = %claimed, "another host claims a load-balancer address of this node; announcing it again");
-        let present = socket.addresses()?;
-        if let Some(link) = link_of(socket, &present, node)? {
-            announce(&link, &BTreeSet::from([claimed]));
-        }
+        announce(&Interfaces::read(socket)?.place(node, [&claimed])?);
     }
     Ok(())
 }

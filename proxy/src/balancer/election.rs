@@ -1,5 +1,8 @@
 //! Elects the node that holds each load-balancer address, as MetalLB's layer 2 mode does. Every node computes the same
 //! result from the same objects, and losing a node moves only the addresses that it held.
+//!
+//! Proxies of 0.4.0 go by the hash alone, and their nodes publish no subnets. So that an address has one holder while
+//! they run beside later ones, it only ever moves from one node that publishes its subnets to another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,6 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::failover::Ranks;
 use crate::pods::Nodes;
+use crate::pods::nodes::Candidate;
 use crate::services::{balancer_addresses, is_proxied};
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
@@ -52,7 +56,7 @@ impl Balancers {
 
     /// The addresses that `node` must hold.
     pub fn held_by(&self, node: &str, nodes: &Nodes) -> BTreeSet<IpAddr> {
-        let ready = nodes.balancers();
+        let ready = nodes.candidates();
         let elections =
             self.elections().filter(|(address, local)| elect_holder(*address, &ready, *local) == Some(node));
         elections.map(|(address, _)| address).collect()
@@ -60,15 +64,11 @@ impl Balancers {
 
     /// How many nodes precede `node` in the election of each address that it could serve.
     pub(crate) fn ranks(&self, node: &str, nodes: &Nodes) -> Ranks {
-        let ready = nodes.balancers();
-        let rank = |(address, local): (IpAddr, Option<&BTreeSet<String>>)| {
-            let fitting = || ready.iter().filter(|other| local.is_none_or(|nodes| nodes.contains(**other)));
-            let own = (score(address, node), fitting().find(|other| **other == node)?);
-            let rank =
-                fitting().filter(|other| (score(address, other), *other) > own).take(MAX_RANKS).count();
-            (rank < MAX_RANKS).then_some((address, rank))
-        };
-        self.elections().filter_map(rank).collect()
+        let ready = nodes.candidates();
+        let ranks = self
+            .elections()
+            .filter_map(|(address, local)| Some((address, rank(address, &ready, local, node)?)));
+        ranks.collect()
     }
 
     /// Each address and its `endpoint_nodes`. Services may share an address; the first of them decides.
@@ -97,18 +97,66 @@ fn balanced(service: &Service, slices: &[Arc<EndpointSlice>]) -> Option<Balanced
     Some(BalancedService { addresses, endpoint_nodes })
 }
 
-/// Rendezvous hashing: of the candidates, the one whose name and the address hash highest.
+/// Rendezvous hashing: of the candidates on the address's subnet, or else of all, the one whose name and the address
+/// hash highest.
 fn elect_holder<'a>(
     address: IpAddr,
-    ready: &[&'a str],
+    ready: &[Candidate<'a>],
     endpoint_nodes: Option<&BTreeSet<String>>,
 ) -> Option<&'a str> {
-    let fits = |node: &&&str| endpoint_nodes.is_none_or(|nodes| nodes.contains(**node));
-    let best = |nodes: &mut dyn Iterator<Item = &&'a str>| {
-        nodes.copied().max_by_key(|node| (score(address, node), *node))
-    };
     // Even without endpoints one node must hold the address, to reject connections.
-    best(&mut ready.iter().filter(fits)).or_else(|| best(&mut ready.iter()))
+    let endpoint_nodes = endpoint_nodes.filter(|nodes| ready.iter().any(|node| nodes.contains(node.name)));
+    let fitting = || ready.iter().filter(|node| endpoint_nodes.is_none_or(|nodes| nodes.contains(node.name)));
+    let order = |node: &&Candidate<'a>| (score(address, node.name), node.name);
+
+    let first = fitting().max_by_key(order)?;
+    if reach(first, address) != Reach::OffSubnet {
+        return Some(first.name);
+    }
+    let on_subnet = fitting().filter(|node| reach(node, address) == Reach::OnSubnet).max_by_key(order);
+    Some(on_subnet.unwrap_or(first).name)
+}
+
+/// The place of `node` in the order of failover, with 0 for the holder. `None` if it does not stand by.
+fn rank(
+    address: IpAddr,
+    ready: &[Candidate<'_>],
+    endpoint_nodes: Option<&BTreeSet<String>>,
+    node: &str,
+) -> Option<usize> {
+    let fitting =
+        || ready.iter().filter(|other| endpoint_nodes.is_none_or(|nodes| nodes.contains(other.name)));
+    // A node on another link would hear nothing of the holder, and take the address too.
+    let has_subnet = fitting().any(|other| reach(other, address) == Reach::OnSubnet);
+    let standing_by = || fitting().filter(|other| !has_subnet || reach(other, address) != Reach::OffSubnet);
+
+    let own = (score(address, node), standing_by().find(|other| other.name == node)?.name);
+    let ahead = standing_by().filter(|other| (score(address, other.name), other.name) > own);
+    let ahead = Vec::from_iter(ahead.take(MAX_RANKS));
+    // This spares most nodes of a large cluster the election.
+    if ahead.len() == MAX_RANKS && (!has_subnet || ahead.iter().any(|other| other.subnets.is_some())) {
+        return None;
+    }
+
+    let holder = elect_holder(address, ready, endpoint_nodes)?;
+    let rank = if holder == node { 0 } else { 1 + ahead.iter().filter(|other| other.name != holder).count() };
+    (rank < MAX_RANKS).then_some(rank)
+}
+
+/// Where a node is, seen from an address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    OnSubnet,
+    OffSubnet,
+    Unknown,
+}
+
+fn reach(node: &Candidate<'_>, address: IpAddr) -> Reach {
+    match node.subnets {
+        Some(subnets) if subnets.contains(address) => Reach::OnSubnet,
+        Some(_) => Reach::OffSubnet,
+        None => Reach::Unknown,
+    }
 }
 
 /// FNV-1a with a final mix, so that similar names spread. It must be the same on every node and in every version.
@@ -126,9 +174,13 @@ mod tests {
         IpAddr::from([10, 0, 0, last])
     }
 
+    fn candidate(name: &str) -> Candidate<'_> {
+        Candidate { name, subnets: None }
+    }
+
     #[test]
     fn a_lost_node_moves_its_own_addresses_alone() {
-        let (all, rest) = (["a", "b", "c"], ["a", "c"]);
+        let (all, rest) = (["a", "b", "c"].map(candidate), ["a", "c"].map(candidate));
         let mut held = BTreeMap::new();
         for last in 0..=255 {
             let before = elect_holder(address(last), &all, None).unwrap();
@@ -143,8 +195,11 @@ mod tests {
     #[test]
     fn local_services_are_held_where_their_endpoints_are() {
         let only = BTreeSet::from(["b".to_owned()]);
-        assert!((0..20).all(|last| elect_holder(address(last), &["a", "b"], Some(&only)) == Some("b")));
-        assert!(elect_holder(address(1), &["a"], Some(&only)).is_some(), "one node must reject connections");
+        assert!((0..20).all(|last| elect_holder(address(last), &["a", "b"].map(candidate), Some(&only)) == Some("b")));
+        assert!(
+            elect_holder(address(1), &[candidate("a")], Some(&only)).is_some(),
+            "one node must reject connections"
+        );
         assert_eq!(elect_holder(address(1), &[], None), None);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::listener::Listener;
-use super::{Adoption, HeldAddresses, link_of};
+use super::{Adoption, HeldAddresses, Interfaces};
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
 
@@ -82,7 +82,7 @@ impl Failover {
             // An adopted address stays until another host claims it.
             let mut silence =
                 Silence(self.taken.borrow().iter().map(|address| (*address, usize::MAX)).collect());
-            let mut listener = None;
+            let mut listener = Listener::default();
             loop {
                 let (candidates, node) =
                     (self.candidates(is_api_down.load(Ordering::SeqCst)), held.borrow().node);
@@ -117,27 +117,15 @@ impl Failover {
 }
 
 /// Probes each address once, and returns those that another host claims within the interval.
-async fn probe(
-    listener: &mut Option<Listener>,
-    node: IpAddr,
-    candidates: &Ranks,
-) -> io::Result<BTreeSet<IpAddr>> {
-    let listener = match listener {
-        Some(listener) => listener,
-        None => {
-            let mut socket = Socket::route()?;
-            let present = socket.addresses()?;
-            listener.insert(Listener::open(
-                &link_of(&mut socket, &present, node)?.ok_or(io::ErrorKind::AddrNotAvailable)?,
-            )?)
-        }
-    };
-    candidates.keys().try_for_each(|address| listener.probe(*address))?;
+async fn probe(listener: &mut Listener, node: IpAddr, candidates: &Ranks) -> io::Result<BTreeSet<IpAddr>> {
+    listener.listen_for(Interfaces::read(&mut Socket::route()?)?.place(node, candidates.keys())?)?;
+    listener.probe()?;
+
     let mut claimed = BTreeSet::new();
     let listen = async {
         loop {
             match listener.next_claim().await {
-                Ok(address) => claimed.extend(candidates.contains_key(&address).then_some(address)),
+                Ok(address) => _ = claimed.insert(address),
                 Err(error) => return error,
             }
         }

@@ -2,28 +2,72 @@
 
 #![allow(unsafe_code, reason = "registering a descriptor with tokio is unsafe")]
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use futures_util::future::select_all;
 use nix::sys::socket::{MsgFlags, recv, send};
 use tokio::io::unix::AsyncFd;
 
+use super::Placement;
 use crate::netlink::{Link, arp, ndp, packet};
 
 const MAX_FRAME_LENGTH: usize = 1514;
 
+/// Listens for each of some addresses on its own link. A claim on another link takes no traffic from it.
+#[derive(Debug, Default)]
+pub(super) struct Listener {
+    placement: Placement,
+    /// By the index of the link.
+    links: BTreeMap<u32, LinkListener>,
+}
+
+impl Listener {
+    /// Listens for these addresses from now on. Links that stay keep their queued frames. Needs a tokio runtime.
+    pub(super) fn listen_for(&mut self, placement: Placement) -> io::Result<()> {
+        let mut earlier = std::mem::take(self).links;
+        for link in placement.values() {
+            if !self.links.contains_key(&link.index) {
+                let kept = earlier.remove(&link.index).filter(|listener| listener.own_mac == link.hardware);
+                self.links.insert(link.index, kept.map_or_else(|| LinkListener::open(link), Ok)?);
+            }
+        }
+        self.placement = placement;
+        Ok(())
+    }
+
+    /// Sends a probe for each address, to which the kernel of any other holder replies with a claim.
+    pub(super) fn probe(&self) -> io::Result<()> {
+        self.placement.iter().try_for_each(|(address, link)| self.links[&link.index].probe(*address))
+    }
+
+    /// Waits for the next of the addresses that another host claims. Cancel safe.
+    pub(super) async fn next_claim(&self) -> io::Result<IpAddr> {
+        if self.links.is_empty() {
+            return std::future::pending().await;
+        }
+        let on_link = async |index: u32| loop {
+            let address = self.links[&index].next_claim().await?;
+            if self.placement.get(&address).is_some_and(|link| link.index == index) {
+                return Ok(address);
+            }
+        };
+        select_all(Vec::from_iter(self.links.keys().map(|index| Box::pin(on_link(*index))))).await.0
+    }
+}
+
 /// Receives the ARP frames and neighbour advertisements of other hosts on a link.
 #[derive(Debug)]
-pub(super) struct Listener {
+struct LinkListener {
     arp: AsyncFd<OwnedFd>,
     ndp: AsyncFd<OwnedFd>,
     own_mac: Vec<u8>,
 }
 
-impl Listener {
-    /// Starts listening. Needs a tokio runtime.
-    pub(super) fn open(link: &Link) -> io::Result<Self> {
+impl LinkListener {
+    fn open(link: &Link) -> io::Result<Self> {
         let arp = packet::open(link, arp::ETHERTYPE_ARP, &[])?;
         let ndp = packet::open(link, ndp::ETHERTYPE_IPV6, &ndp::ADVERTISEMENT_FILTER)?;
         // SAFETY: the descriptors are open, and an `OwnedFd` stays the same descriptor while it lives.
@@ -31,8 +75,7 @@ impl Listener {
         Ok(Self { arp, ndp, own_mac: link.hardware.clone() })
     }
 
-    /// Sends a probe, to which the kernel of any other holder replies with a claim.
-    pub(super) fn probe(&self, address: IpAddr) -> io::Result<()> {
+    fn probe(&self, address: IpAddr) -> io::Result<()> {
         let hardware =
             <[u8; 6]>::try_from(self.own_mac.as_slice()).map_err(|_| io::ErrorKind::Unsupported)?;
         let (socket, frame) = match address {
@@ -44,7 +87,7 @@ impl Listener {
     }
 
     /// Waits for the next address that another host claims. Cancel safe.
-    pub(super) async fn next_claim(&self) -> io::Result<IpAddr> {
+    async fn next_claim(&self) -> io::Result<IpAddr> {
         let mut buffer = [0; MAX_FRAME_LENGTH];
         loop {
             let mut ready = tokio::select! {

@@ -1,10 +1,11 @@
-//! The built-in layer 2 load balancer (compare MetalLB): one Ready node holds each address on its uplink and responds
-//! to ARP and NDP for it, and every node translates it.
+//! The built-in layer 2 load balancer (compare MetalLB): one Ready node holds each address on the interface of its
+//! subnet and responds to ARP and NDP for it, and every node translates it.
 
 mod adoption;
 mod announcer;
 mod election;
 mod failover;
+mod interfaces;
 mod listener;
 mod snapshot;
 
@@ -19,9 +20,11 @@ pub(crate) use announcer::guard_yielding;
 pub use announcer::{HeldAddresses, guard};
 pub use election::Balancers;
 pub(crate) use failover::Failover;
+pub(crate) use interfaces::Interfaces;
 pub(crate) use snapshot::Snapshot;
 pub use snapshot::remove_state;
 
+use self::interfaces::Placement;
 #[allow(deprecated)]
 pub use crate::compat::Held;
 use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp, ndp};
@@ -77,33 +80,38 @@ fn entry(link: &Link, address: IpAddr, host_only: bool) -> AddressEntry {
     AddressEntry { link: link.index, address, prefix, label, ours: true, host_only }
 }
 
-/// Makes the interface with the node's address hold exactly the `desired` load-balancer addresses. Announces the new
-/// ones and returns them. An address that cannot be added is an error, after the others have been added.
+/// Makes the node hold exactly the `desired` load-balancer addresses, each on the interface of its subnet, or else on
+/// the one with the `node`'s address. Announces the new ones and returns them. An address that cannot be added is an
+/// error, after the others have been added.
 pub fn hold(socket: &mut Socket, node: IpAddr, desired: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
-    let present = socket.addresses()?;
-    let Some(link) = link_of(socket, &present, node)? else {
-        return Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            format!("no interface has the node's address {node}"),
-        ));
-    };
-    for stale in present.iter().filter(|existing| is_ours(existing) && !is_served_locally(existing)) {
-        if stale.link != link.index || !desired.contains(&stale.address) {
-            socket.delete_address(stale)?;
-            info!(address = %stale.address, "released a load-balancer address");
+    let interfaces = Interfaces::read(socket)?;
+    hold_on(socket, &interfaces, node, desired)
+}
+
+/// Like [`hold`], with `interfaces` that were just read.
+pub(crate) fn hold_on(
+    socket: &mut Socket,
+    interfaces: &Interfaces,
+    node: IpAddr,
+    desired: &BTreeSet<IpAddr>,
+) -> io::Result<BTreeSet<IpAddr>> {
+    let mut missing = interfaces.place(node, desired)?;
+    for existing in &interfaces.addresses {
+        if missing.get(&existing.address).is_some_and(|link| link.index == existing.link) {
+            missing.remove(&existing.address);
+        } else if is_ours(existing) && !is_served_locally(existing) {
+            socket.delete_address(existing)?;
+            info!(address = %existing.address, "released a load-balancer address");
         }
     }
-    let on_link: BTreeSet<_> = present
-        .iter()
-        .filter(|existing| existing.link == link.index)
-        .map(|existing| existing.address)
-        .collect();
-    let (mut added, mut outcome) = (BTreeSet::new(), Ok(()));
-    for address in desired.difference(&on_link) {
-        match socket.add_address(&entry(&link, *address, false)) {
+
+    let mut added = Placement::new();
+    let mut outcome = Ok(());
+    for (address, link) in missing {
+        match socket.add_address(&entry(&link, address, false)) {
             Ok(()) => {
                 info!(%address, link = link.name, "added a load-balancer address");
-                added.insert(*address);
+                added.insert(address, link);
             }
             // One Service's address must not hold back those of the others.
             Err(error) => {
@@ -114,12 +122,12 @@ pub fn hold(socket: &mut Socket, node: IpAddr, desired: &BTreeSet<IpAddr>) -> io
             }
         }
     }
-    announce(&link, &added);
-    outcome.map(|()| added)
+    announce(&added);
+    outcome.map(|()| added.into_keys().collect())
 }
 
-fn announce(link: &Link, addresses: &BTreeSet<IpAddr>) {
-    for address in addresses {
+fn announce(placement: &Placement) {
+    for (address, link) in placement {
         let sent = match address {
             IpAddr::V4(address) => arp::announce(link, *address),
             IpAddr::V6(address) => ndp::announce(link, *address),
@@ -128,11 +136,4 @@ fn announce(link: &Link, addresses: &BTreeSet<IpAddr>) {
             warn!(%address, %error, "cannot announce a load-balancer address");
         }
     }
-}
-
-fn link_of(socket: &mut Socket, present: &[AddressEntry], node: IpAddr) -> io::Result<Option<Link>> {
-    let Some(index) = present.iter().find(|entry| entry.address == node).map(|entry| entry.link) else {
-        return Ok(None);
-    };
-    Ok(socket.links()?.into_iter().find(|link| link.index == index))
 }

@@ -1,4 +1,5 @@
 //! This node's ranks, saved to a file, so that the next process takes part in failover before it reaches the API server.
+//! wladm's agent publishes the subnets from that file.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,6 +21,9 @@ pub(crate) struct Snapshot {
     /// The node's own address, which identifies the interface.
     pub node: Option<IpAddr>,
     pub ranks: Ranks,
+    /// A proxy of 0.4.0 ignores them, and replaces the file without them: the node then stops publishing subnets.
+    #[serde(default)]
+    pub subnets: Vec<String>,
 }
 
 impl Snapshot {
@@ -69,7 +73,14 @@ mod tests {
         let text = r#"{"node":"10.0.0.1","ranks":{"10.0.0.200":0,"fd00::1":7}}"#;
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let ranks = Ranks::from([(ip("10.0.0.200"), 0), (ip("fd00::1"), 7)]);
-        assert_eq!(Snapshot::parse(text.as_bytes()).unwrap(), Snapshot { node: Some(ip("10.0.0.1")), ranks });
+        let mut expected = Snapshot { node: Some(ip("10.0.0.1")), ranks, subnets: Vec::new() };
+        assert_eq!(Snapshot::parse(text.as_bytes()).unwrap(), expected);
+
+        let with_subnets = text.replace("}}", r#"},"subnets":["10.0.0.0/24"]}"#);
+        expected.subnets.push("10.0.0.0/24".to_owned());
+        assert_eq!(serde_json::to_string(&expected).unwrap(), with_subnets);
+        assert_eq!(Snapshot::parse(with_subnets.as_bytes()).unwrap(), expected);
+
         assert!(Snapshot::parse(text.replace('7', "8").as_bytes()).is_err());
         assert!(Snapshot::parse(&text.as_bytes()[..30]).is_err());
     }

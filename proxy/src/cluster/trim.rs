@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Service};
 
 use crate::reserved::INGRESS_PORTS_ANNOTATION;
 use crate::services::{SERVICE_PROXY_NAME, SOURCE_RANGES_ANNOTATION};
+use crate::subnets;
 
 /// On a derived Service, the name of the ServiceImport whose ClusterSet IP it has.
 pub(crate) const IMPORT_NAME: &str = "multicluster.kubernetes.io/service-name";
@@ -44,7 +45,11 @@ pub(super) fn service(service: &mut Service) {
 }
 
 pub(super) fn node(node: &mut Node) {
-    retain(&mut node.metadata.annotations, &[INGRESS_PORTS_ANNOTATION]);
+    retain(&mut node.metadata.annotations, &[INGRESS_PORTS_ANNOTATION, subnets::ANNOTATION]);
+    if let Some(held) = node.metadata.annotations.as_mut().and_then(|all| all.get_mut(subnets::ANNOTATION)) {
+        *held = subnets::entry(held).unwrap_or_default().to_owned();
+    }
+
     let ready = |all: Vec<NodeCondition>| Some(vec![all.into_iter().find(|one| one.type_ == "Ready")?]);
     node.status = node.status.take().map(|status| NodeStatus {
         addresses: status.addresses,

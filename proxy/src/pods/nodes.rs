@@ -13,6 +13,7 @@ use crate::netlink::{Route, Target};
 use crate::problems::{self, ByObject, Problem};
 use crate::reserved::{IngressPorts, is_unicast};
 use crate::services::LocalNode;
+use crate::subnets::Subnets;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -31,6 +32,15 @@ struct NodeInfo {
     may_balance: bool,
     is_control_plane: bool,
     ingress_ports: Option<Arc<IngressPorts>>,
+    subnets: Option<Subnets>,
+}
+
+/// A node that may hold load-balancer addresses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate<'a> {
+    pub name: &'a str,
+    /// `None` if it publishes none.
+    pub subnets: Option<&'a Subnets>,
 }
 
 /// A snapshot of the Nodes. Two are equal if nothing that the proxy uses differs.
@@ -179,13 +189,15 @@ impl Nodes {
 
     /// Names of the Ready nodes that may hold load-balancer addresses; if all are excluded, all Ready ones.
     pub fn balancers(&self) -> Vec<&str> {
+        self.candidates().iter().map(|candidate| candidate.name).collect()
+    }
+
+    /// The nodes of [`Self::balancers`], with their subnets.
+    pub(crate) fn candidates(&self) -> Vec<Candidate<'_>> {
         let ready = || self.all().filter(|info| info.ready);
-        let mut chosen: Vec<_> =
-            ready().filter(|info| info.may_balance).map(|info| info.name.as_str()).collect();
-        if chosen.is_empty() {
-            chosen = ready().map(|info| info.name.as_str()).collect();
-        }
-        chosen
+        let are_all_excluded = ready().all(|info| !info.may_balance);
+        let chosen = ready().filter(|info| info.may_balance || are_all_excluded);
+        chosen.map(|info| Candidate { name: &info.name, subnets: info.subnets.as_ref() }).collect()
     }
 
     /// The routes that this node needs: each other node's pod CIDRs through that node, and an `unreachable` route for
@@ -253,6 +265,7 @@ fn node_info(node: &Node) -> NodeInfo {
         ready: ready.into_iter().any(|info| info.type_ == "Ready" && info.status == "True"),
         is_control_plane: labels.is_some_and(|labels| labels.contains_key(CONTROL_PLANE)),
         ingress_ports: IngressPorts::of(node).map(Arc::new),
+        subnets: Subnets::of(node),
         may_balance: !labels.is_some_and(|labels| labels.contains_key(EXCLUDE_FROM_LOAD_BALANCERS)),
     }
 }

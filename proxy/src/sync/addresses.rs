@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::{Host, TableReconciler, VERIFY_INTERVAL, publish};
-use crate::balancer::{self, Adoption, Balancers, Failover, HeldAddresses, Snapshot};
+use crate::balancer::{self, Adoption, Balancers, Failover, HeldAddresses, Interfaces, Snapshot};
 use crate::cluster::{Batch, Cluster};
 use crate::pods::topology::{Topology, gateway};
 use crate::rules::Rules;
@@ -89,9 +89,8 @@ impl AddressReconciler {
         self.held.send_replace(HeldAddresses { node: Some(own), addresses: desired });
         let mut ranks = self.balancers.ranks(&host.config.node, &host.nodes);
         ranks.retain(|address, _| host.config.holds_addresses && !self.denied.contains(address));
-        publish(&self.failover.ranks, ranks.clone());
+        publish(&self.failover.ranks, ranks);
         self.failover.end_adoption();
-        self.save_ranks(host, Snapshot { node: Some(own), ranks });
     }
 
     /// Applies the addresses of load balancers, of cluster DNS, and of the pods' gateway, which responds to probes
@@ -102,13 +101,20 @@ impl AddressReconciler {
         let gateways = topology.own_ranges.iter().map(gateway);
         let local: BTreeSet<_> = host.config.dns.iter().map(SocketAddr::ip).chain(gateways).collect();
         let outcome = balancer::set_loopback(&mut host.socket, &local, &addresses);
-        match node.filter(|_| host.nodes.local_node().address.is_some()) {
-            Some(node) => balancer::hold(&mut host.socket, node, &addresses).and(outcome),
-            None => outcome,
-        }
+        let Some(node) = node.filter(|_| host.nodes.local_node().address.is_some()) else { return outcome };
+
+        let interfaces = Interfaces::read(&mut host.socket)?;
+        let subnets = interfaces.subnets(self.balancers.addresses());
+        // A node that holds nothing must not draw addresses from others.
+        let subnets =
+            subnets.iter().filter(|_| host.config.holds_addresses).map(ToString::to_string).collect();
+        let ranks = self.failover.ranks.borrow().clone();
+        self.save_ranks(host, Snapshot { node: Some(node), ranks, subnets });
+
+        balancer::hold_on(&mut host.socket, &interfaces, node, &addresses).and(outcome)
     }
 
-    /// Saves the ranks if they changed, or if the last attempt failed.
+    /// Saves the ranks and subnets if they changed, or if the last attempt failed.
     fn save_ranks(&mut self, host: &Host, snapshot: Snapshot) {
         let Some(directory) = &host.config.state_directory else { return };
         if self.saved_ranks.as_ref() == Some(&snapshot) {

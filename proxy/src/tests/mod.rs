@@ -4,3 +4,4 @@ mod draw;
 mod extreme;
 pub(crate) mod guards;
 mod memory;
+mod mixed_releases;
