@@ -110,9 +110,17 @@ pub(crate) fn sort_causes_first(differences: &mut [Difference]) {
         &["ServiceDown"],
         &[],
         &["APIServerNotReady", "ServiceNotReady", "NodeNotReady", "NoNode"],
-        &["SandboxesFail", "WriteFailed", "PodsUnreachable", "ServiceUnreachable", "DNSUnreachable"],
+        &[
+            "SandboxesFail",
+            "WriteFailed",
+            "PodsUnreachable",
+            "ServiceUnreachable",
+            "DNSUnreachable",
+            "KubeletUnreachable",
+        ],
         &[
             "AddressNotHeld",
+            "AddressOutsideSubnet",
             "IngressDown",
             "PodsNotAdmitted",
             "VolumeHostDown",

@@ -18,6 +18,7 @@ pub(crate) mod spec;
 
 mod difference;
 mod history;
+mod kubelets;
 mod node_conditions;
 mod served;
 

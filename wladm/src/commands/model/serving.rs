@@ -1,9 +1,10 @@
-//! Tries what workloads need of the cluster as a whole: that pods are admitted, that nodes hold the load balancers'
-//! addresses, and that the ingress accepts connections.
+//! Tries what workloads need of the cluster as a whole: that pods are admitted, that API servers reach the kubelets,
+//! that nodes hold the load balancers' addresses on their subnets, and that the ingress accepts connections.
 //!
-//! Only `wladm status` does this. `wladm apply` polls its observation, and could repair none of it.
+//! Only `wladm status` does this. `wladm apply` polls its observation, and could repair none of it. So no check here
+//! stops an upgrade.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,14 +13,15 @@ use anyhow::{Context, Result};
 use client::{Client, ListOptions, Object, Target, WriteOptions};
 use cloud::load_balancers::wants_address;
 use futures_util::future::join_all;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Difference;
-use crate::agent::held_addresses;
+use super::{Difference, kubelets};
+use crate::agent::held_addresses::{self, Holdings};
 use crate::cluster::{self, ingress};
 use crate::health::backups::printable;
 use crate::node::host::Host;
@@ -38,19 +40,31 @@ const MAX_NAMES: usize = 5;
 pub(crate) async fn differences(host: &Host) -> Vec<Difference> {
     let check = async {
         let client = host.connect().await?;
-        let (admission, addresses, replicas, apis) = tokio::try_join!(
+        let list_nodes = async || client.api::<Node>().list("", &ListOptions::default()).await;
+        let kubelets = async {
+            let servers = kubelets::api_servers(host).await?;
+            lasting(async || Ok(kubelets::unreachable(&servers, &list_nodes().await?).await)).await
+        };
+        let addresses = async || {
+            let nodes = list_nodes().await?;
+            Ok([unheld_addresses(&client, &nodes).await?, misplaced_addresses(&nodes)].concat())
+        };
+
+        let (admission, kubelets, addresses, replicas, apis) = tokio::try_join!(
             pod_admission(&client),
-            lasting(async || unheld_addresses(&client).await),
+            kubelets,
+            lasting(addresses),
             lasting(async || closed_replicas(&client).await),
             unavailable_apis(&client),
         )?;
-        anyhow::Ok([admission, addresses, replicas, apis].concat())
+        anyhow::Ok([admission, kubelets, addresses, replicas, apis].concat())
     };
 
     let checked = async { timeout(CHECK_TIMEOUT, check).await.context("no response")? };
     checked.await.unwrap_or_else(|error| {
-        let cause =
-            format!("cannot check the admission of pods, the load balancers and the ingress: {error:#}");
+        let cause = format!(
+            "cannot check the admission of pods, the kubelets, the load balancers and the ingress: {error:#}"
+        );
         vec![Difference::fault("NotTested", cause, "see the API server's log")]
     })
 }
@@ -91,9 +105,8 @@ async fn pod_admission(client: &Client) -> Result<Vec<Difference>> {
     }
 }
 
-async fn unheld_addresses(client: &Client) -> Result<Vec<Difference>> {
-    let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
-    let Some(held) = held(&nodes) else { return Ok(Vec::new()) };
+async fn unheld_addresses(client: &Client, nodes: &[Node]) -> Result<Vec<Difference>> {
+    let Some(held) = held(nodes) else { return Ok(Vec::new()) };
     let services = client.api::<Service>().list("", &ListOptions::default()).await?;
 
     let unheld = Vec::from_iter(services.iter().flat_map(|service| {
@@ -108,6 +121,41 @@ async fn unheld_addresses(client: &Client) -> Result<Vec<Difference>> {
     let cause = format!("no node holds the address {}{more}", comma_separated(unheld.iter().take(MAX_NAMES)));
     let remedy = "run `wladm status` on each node, and see the Service's events and the proxies' logs";
     Ok(vec![Difference::fault("AddressNotHeld", cause, remedy)])
+}
+
+/// The addresses that a node holds outside its subnets, although another Ready node is on theirs.
+fn misplaced_addresses(nodes: &[Node]) -> Vec<Difference> {
+    let ready = nodes.iter().filter(|node| cluster::is_ready(node));
+    let holdings = Vec::from_iter(ready.filter_map(|node| Some((node.name(), Holdings::of(node)?))));
+    // By subnet, since most nodes share theirs.
+    let subnets =
+        holdings.iter().flat_map(|(name, held)| held.subnets.iter().map(move |subnet| (*subnet, *name)));
+    let subnets = BTreeMap::from_iter(subnets);
+
+    let mut found = Vec::new();
+    for (holder, held) in &holdings {
+        let outside =
+            held.addresses.iter().filter(|address| !held.subnets.iter().any(|own| own.contains(*address)));
+        let mut misplaced = outside.filter_map(|address| {
+            let host = IpNet::from(*address);
+            let mut enclosing = std::iter::successors(host.supernet(), IpNet::supernet);
+            Some((address, enclosing.find_map(|subnet| subnets.get_key_value(&subnet))?))
+        });
+        let Some((address, (subnet, other))) = misplaced.next() else { continue };
+
+        let more = if misplaced.next().is_some() { " and others" } else { "" };
+        let cause = format!(
+            "{holder} holds the load-balancer address {address}{more}, which clients cannot reach there: its subnet \
+             {subnet} is on {other}"
+        );
+        let remedy = format!(
+            "let a node of that subnet hold it. Such a node must lack the label \
+             node.kubernetes.io/exclude-from-external-load-balancers, and with `externalTrafficPolicy: Local` it must \
+             run a ready pod of the Service. Otherwise see the proxy's log on {holder}"
+        );
+        found.push(Difference::fault("AddressOutsideSubnet", cause, remedy).on(holder));
+    }
+    found
 }
 
 /// The addresses of the Ready nodes. `None` if one does not report its load-balancer addresses.
@@ -205,6 +253,28 @@ mod tests {
         assert_eq!(held(&[up.clone(), down.clone()]), Some(["a", "b"].into()));
         assert_eq!(held(&[up, old]), None);
         assert_eq!(held(&[down]), None);
+    }
+
+    #[test]
+    fn an_address_is_misplaced_only_if_a_ready_node_has_its_subnet() {
+        let lan = "subnets=192.0.2.0/24 fd00::/64";
+        for (holder, ready, other, faults) in [
+            ("192.0.2.200,subnets=198.51.100.0/24", "True", lan, 1),
+            ("fd00::200,subnets=", "True", lan, 1),
+            ("192.0.2.200,subnets=192.0.2.128/25", "True", lan, 0),
+            ("203.0.113.1,subnets=198.51.100.0/24", "True", lan, 0),
+            ("192.0.2.200,subnets=198.51.100.0/24", "Unknown", lan, 0),
+            ("192.0.2.200,subnets=198.51.100.0/24", "True", "subnets=0.0.0.0/0", 0),
+            // A node of 0.4.0 does not say where it is.
+            ("192.0.2.200", "True", lan, 0),
+        ] {
+            let nodes = [("True", holder), (ready, other)].map(|(ready, held)| {
+                let metadata = json!({"annotations": {held_addresses::ANNOTATION: held}});
+                let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+                api::decode::from_value::<Node>(&json!({"metadata": metadata, "status": status})).unwrap()
+            });
+            assert_eq!(misplaced_addresses(&nodes).len(), faults, "{holder} {ready} {other}");
+        }
     }
 
     #[test]
