@@ -11,14 +11,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use process::{Drain, Health, OpsArgs};
 use prometheus::{IntGaugeVec, register_int_gauge_vec};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep_until, timeout};
 use tracing::{debug, info, warn};
 
 use super::probe_schedule::ProbeSchedule;
 use crate::health::conditions::{self, Debouncer, State};
 use crate::health::host_report::HostReport;
 use crate::health::round::{Checker, bounded};
-use crate::health::{Check, Outcome, Report, socket};
+use crate::health::{Check, Outcome, Report, Scope, socket};
 use crate::machine::ETC;
 use crate::node::host::Host;
 use crate::task::{HostWatch, spawn_restarting};
@@ -73,16 +73,18 @@ async fn run(
     let kubeconfig = current.borrow().path(ETC).join("proxy.conf");
     let node_reader = KubeconfigArgs { kubeconfig, api_protocol: ProtocolArg::Rest }.client("wladm")?;
     let (mut checker, mut debouncer) = (Checker::new(client.clone(), node_reader), Debouncer::default());
-    let (listener, mut delay) = (socket::listen()?, Duration::ZERO);
+    let listener = socket::Listener::bind()?;
+    let mut due = Instant::now();
     loop {
         let request = tokio::select! {
             biased;
-            accepted = listener.accept() => Some(accepted?.0),
-            () = sleep(delay) => None,
+            accepted = listener.accept() => Some(accepted?),
+            () = sleep_until(due.into()) => None,
         };
+        let scope = request.as_ref().map_or(Scope::All, |request| request.scope);
         let host = current.borrow().clone();
         let ((node, mut report), store) =
-            tokio::join!(checker.run(&host, request.is_some()), crate::store::problems(&host));
+            tokio::join!(checker.run(&host, scope, request.is_some()), crate::store::problems(&host));
         if let Some(problem) = store.into_iter().next() {
             report.insert(Check::Store, Outcome::Failed(problem.failure));
         }
@@ -109,12 +111,16 @@ async fn run(
             }
         }
         // After the write, so that a node that joins next finds this one's condition.
-        if let Some(stream) = request
-            && let Err(error) = socket::respond(stream, &report).await
+        if let Some(request) = request
+            && let Err(error) = request.respond(report).await
         {
             debug!("the command that requested the checks has gone: {error:#}");
         }
-        delay = if is_settled { INTERVAL } else { RETRY_INTERVAL }.mul_f64(rand::random_range(0.9..1.1));
+
+        let delay = if is_settled { INTERVAL } else { RETRY_INTERVAL }.mul_f64(rand::random_range(0.9..1.1));
+        let next = Instant::now() + delay;
+        // A round of some checks must not put off the others.
+        due = if scope == Scope::All { next } else { due.min(next) };
     }
 }
 

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use crate::config::Component;
 use crate::health::round::bounded;
-use crate::node::Host;
+use crate::node::host::Host;
 use crate::node::ingress::has_load_balancer;
 use crate::task::HostWatch;
 

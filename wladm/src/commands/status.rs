@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::model::observed::{ClusterView, ControlPlaneView, HostState, Member, Observed};
 use super::model::{self, Difference, Repair, Severity, bullets, observe};
 use crate::cluster::previous_release;
-use crate::health::Outcome;
+use crate::health::{Outcome, Scope};
 use crate::machine::Machine;
 use crate::node::host::Host;
 use crate::node::{ingress, preflight, services};
@@ -39,8 +39,11 @@ impl StatusArgs {
     /// Prints the status, warns of drift, and fails with the faults.
     pub async fn run(self) -> Result<()> {
         let host = Host::open()?;
-        let (member, view, unverified) =
-            tokio::join!(observe::member(&host, None), observe::cluster(&host), exchange::unverified(&host));
+        let (member, view, unverified) = tokio::join!(
+            observe::member_with_checks(&host, None, Scope::All),
+            observe::cluster(&host),
+            exchange::unverified(&host)
+        );
         let member = member?;
         let hosts = [(member.name.clone(), HostState::Member(member.clone().into()))].into();
         let mut differences =

@@ -2,6 +2,8 @@
 //!
 //! The agent runs them, because it holds the network namespaces that stand in for pods. `init`, `join` and `status` ask
 //! it for a round through [`socket`].
+//!
+//! A new check belongs to [`Scope::All`] alone, so that it fails `wladm status` and stops no upgrade.
 
 pub(crate) mod backups;
 pub(crate) mod conditions;
@@ -12,6 +14,7 @@ pub(crate) mod socket;
 pub(crate) mod verify;
 
 mod causes;
+mod path_mtu;
 mod peers;
 mod stand_ins;
 
@@ -30,6 +33,24 @@ pub(crate) enum Check {
     PodNetwork,
     Service,
     Dns,
+    PathMtu,
+}
+
+/// Which checks a command asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The checks that may fail a join, or stop or roll back a change. No check is ever added to them: what it finds
+    /// may be older than the upgrade that brings it, and the wladm of 0.4.0, which may be the one that judges that
+    /// upgrade, rejects a report with a check that it does not know.
+    Gating,
+    /// Also the checks that fail only `wladm status`.
+    All,
+}
+
+impl Scope {
+    pub(crate) fn includes(self, check: Check) -> bool {
+        self == Self::All || matches!(check, Check::Store | Check::PodNetwork | Check::Service | Check::Dns)
+    }
 }
 
 /// How a check ended.
@@ -54,7 +75,8 @@ pub(crate) struct Failure {
 }
 
 impl Check {
-    pub(crate) const ALL: [Self; 4] = [Self::Store, Self::PodNetwork, Self::Service, Self::Dns];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Store, Self::PodNetwork, Self::Service, Self::Dns, Self::PathMtu];
 
     /// The name in `wladm status` and in the metric's label.
     pub(crate) fn name(self) -> &'static str {
@@ -63,6 +85,7 @@ impl Check {
             Self::PodNetwork => "pod-network",
             Self::Service => "service",
             Self::Dns => "dns",
+            Self::PathMtu => "path-mtu",
         }
     }
 
@@ -73,6 +96,7 @@ impl Check {
             Self::PodNetwork => "PodNetworkProblem",
             Self::Service => "ServiceProblem",
             Self::Dns => "ClusterDNSProblem",
+            Self::PathMtu => "PathMTUProblem",
         }
     }
 }

@@ -10,7 +10,7 @@ use super::causes::{ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE};
 use super::{Check, conditions};
 use crate::cluster;
 
-/// The nodes that a round reads, beside at most as many that the round before could not reach.
+/// The nodes that a round reads, beside those that the round before found fault with.
 const PAGE_SIZE: usize = 4;
 /// How many pages a round reads while they hold no peer.
 const MAX_PAGES: usize = 3;
@@ -29,6 +29,8 @@ pub(super) struct Sampler {
     continue_token: String,
     /// Tried again in each round, so that a failure does not come and go with the pages.
     unreachable: Vec<String>,
+    /// The peer with the narrowest path, which is tried again for the same reason.
+    pub narrowest: Option<String>,
 }
 
 impl Sampler {
@@ -43,7 +45,7 @@ impl Sampler {
                 break;
             }
         }
-        for name in &self.unreachable {
+        for name in self.unreachable.iter().chain(&self.narrowest) {
             if nodes.iter().all(|node| node.name() != name) {
                 nodes.extend(client.api::<Node>().get(&Key::new("", name)).await?);
             }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::causes::{self, Facts, Symptom};
 use super::peers::{self, Sampler};
 use super::stand_ins::StandIns;
-use super::{Check, Failure, Outcome, Report, readiness};
+use super::{Check, Failure, Outcome, Report, Scope, path_mtu, readiness};
 use crate::cluster::{self, NAMESPACE};
 use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::network::firewall::{Firewall, Hook};
@@ -27,7 +27,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 const LEASE: &str = "wladm-health";
 /// The annotation of its Node that a worker writes to, as it may write no other Lease than its kubelet's.
 const ANNOTATION: &str = "windlass.dev/last-write-check";
-const NETWORK_CHECKS: [Check; 3] = [Check::PodNetwork, Check::Service, Check::Dns];
+const NETWORK_CHECKS: [Check; 4] = [Check::PodNetwork, Check::Service, Check::Dns, Check::PathMtu];
 
 /// What lasts from one round to the next.
 #[derive(Debug)]
@@ -48,7 +48,12 @@ impl Checker {
 
     /// Runs a round, and returns the host's Node if it could be read. A worker writes to the store only if the round
     /// `is_requested` by a command: every proxy and scheduler sees that write.
-    pub(crate) async fn run(&mut self, host: &Host, is_requested: bool) -> (Option<Node>, Report) {
+    pub(crate) async fn run(
+        &mut self,
+        host: &Host,
+        scope: Scope,
+        is_requested: bool,
+    ) -> (Option<Node>, Report) {
         let node = bounded(self.client.api::<Node>().get(&Key::new("", &host.machine.name))).await;
         let node = node.and_then(|node| node.context("it has not registered"));
         let (client, writes) =
@@ -60,7 +65,7 @@ impl Checker {
                 return Ok(all(&Outcome::Skipped(why.to_owned())));
             }
             let node = node.as_ref().map_err(|error| anyhow!("this node cannot be read: {error:#}"))?;
-            self.network(host, node).await
+            self.network(host, node, scope).await
         };
         let (store, network) = tokio::join!(store, network);
         let mut report = network.unwrap_or_else(|error| all(&Outcome::Pending(format!("{error:#}"))));
@@ -68,6 +73,7 @@ impl Checker {
         if skipped(&host.cluster.config).is_none() {
             report.extend(self.plugins(host, is_requested).await.map(|outcome| (Check::PodNetwork, outcome)));
         }
+        report.retain(|check, _| scope.includes(*check));
         (node.ok(), report)
     }
 
@@ -91,7 +97,7 @@ impl Checker {
     }
 
     /// Fails if the checks cannot run yet.
-    async fn network(&mut self, host: &Host, node: &Node) -> Result<Report> {
+    async fn network(&mut self, host: &Host, node: &Node, scope: Scope) -> Result<Report> {
         let ranges = peers::pod_ranges(node);
         anyhow::ensure!(!ranges.is_empty(), "the node has no pod range: is a controller manager running?");
         anyhow::ensure!(cluster::is_ready(node), "the node is not Ready");
@@ -111,15 +117,51 @@ impl Checker {
             }
         };
         let config = &host.cluster.config;
-        let (pod_network, service, dns) =
-            tokio::join!(pods.pod_network(&peers, &host.cluster), pods.service(config), pods.dns(config));
+        let measure = async {
+            if !scope.includes(Check::PathMtu) {
+                return anyhow::Ok(None);
+            }
+            let mtu = match path_mtu::pod_mtu(host) {
+                Ok(mtu) => mtu,
+                // The installer of a meta-plugin may have renamed the proxy's file.
+                Err(error) => {
+                    return Ok(Some((
+                        Outcome::Skipped(format!("the pods' MTU is unknown: {error:#}")),
+                        None,
+                    )));
+                }
+            };
+            Ok(Some(path_mtu::check(pods.outward(mtu)?, &peers, mtu).await?))
+        };
+        let (pod_network, service, dns, measured) = tokio::join!(
+            pods.pod_network(&peers, &host.cluster),
+            pods.service(config),
+            pods.dns(config),
+            measure
+        );
         self.sampler.set_unreachable(match &pod_network {
             Err((Symptom::Peers { names, .. }, _)) => names.clone().into_iter(),
             _ => Vec::new().into_iter(),
         });
         let forwards_pods = !matches!(pod_network, Err((Symptom::Forwarding, _)));
+
         let mut report = Report::new();
-        for (check, observation) in NETWORK_CHECKS.into_iter().zip([pod_network, service, dns]) {
+        match measured {
+            Ok(Some((outcome, narrowest))) => {
+                self.sampler.narrowest = narrowest.map(|path| path.peer);
+                report.insert(Check::PathMtu, outcome);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                report.insert(
+                    Check::PathMtu,
+                    Outcome::Pending(format!("no full-size packet can be sent: {error:#}")),
+                );
+            }
+        }
+        for (check, observation) in
+            [(Check::PodNetwork, pod_network), (Check::Service, service), (Check::Dns, dns)]
+        {
             let outcome = match observation {
                 Ok(outcome) => outcome,
                 Err((symptom, ipv4)) => {

@@ -1,52 +1,91 @@
-//! The agent's Unix socket: a connection asks for a round, and receives its report as JSON.
+//! The agent's Unix sockets, one for each [`Scope`]: a connection asks for a round, and receives its report as JSON.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
-use super::Report;
+use super::{Report, Scope};
 use crate::files;
 use crate::node::help_lacks;
 use crate::node::host::Host;
 
 const DIRECTORY: &str = "/run/windlass/health";
-const SOCKET: &str = "/run/windlass/health/agent.sock";
+const GATING_SOCKET: &str = "agent.sock";
+/// Agents before 0.5.0 lack it.
+const ALL_SOCKET: &str = "all.sock";
 /// Covers a round that is under way and the requested one, when every probe and call in them times out.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_REPORT_BYTES: u64 = 1 << 20;
 
-/// Listens where only root can connect.
-pub(crate) fn listen() -> Result<UnixListener> {
-    files::remove(Path::new(SOCKET))?;
-    let bind = || {
-        fs::create_dir_all(DIRECTORY)?;
-        fs::set_permissions(DIRECTORY, Permissions::from_mode(0o700))?;
-        UnixListener::bind(SOCKET)
-    };
-    bind().with_context(|| format!("cannot listen on {SOCKET}"))
+/// The agent's end of the sockets.
+pub(crate) struct Listener {
+    gating: UnixListener,
+    all: UnixListener,
 }
 
-/// Sends the report. It fits the socket's buffer, so this does not wait for the client.
-pub(crate) async fn respond(mut stream: UnixStream, report: &Report) -> Result<()> {
-    Ok(stream.write_all(&serde_json::to_vec(report)?).await?)
+/// A command that waits for a round.
+pub(crate) struct Request {
+    pub scope: Scope,
+    stream: UnixStream,
 }
 
-/// Has the agent run a round. `None` if it is of a release without checks.
+impl Listener {
+    /// Listens where only root can connect.
+    pub(crate) fn bind() -> Result<Self> {
+        Self::bind_in(Path::new(DIRECTORY))
+    }
+
+    fn bind_in(directory: &Path) -> Result<Self> {
+        let listen = |name| {
+            let path = directory.join(name);
+            files::remove(&path)?;
+            let bind = || {
+                fs::create_dir_all(directory)?;
+                fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+                UnixListener::bind(&path)
+            };
+            bind().with_context(|| format!("cannot listen on {}", path.display()))
+        };
+        // In this order, no command takes a starting agent for an earlier one.
+        Ok(Self { all: listen(ALL_SOCKET)?, gating: listen(GATING_SOCKET)? })
+    }
+
+    /// Cancel safe.
+    pub(crate) async fn accept(&self) -> Result<Request> {
+        Ok(tokio::select! {
+            accepted = self.gating.accept() => Request { scope: Scope::Gating, stream: accepted?.0 },
+            accepted = self.all.accept() => Request { scope: Scope::All, stream: accepted?.0 },
+        })
+    }
+}
+
+impl Request {
+    /// Sends the checks of the request's scope. They fit the socket's buffer, so this does not wait for the client.
+    pub(crate) async fn respond(mut self, mut report: Report) -> Result<()> {
+        report.retain(|check, _| self.scope.includes(*check));
+        Ok(self.stream.write_all(&serde_json::to_vec(&report)?).await?)
+    }
+}
+
+/// Has the agent run a round of the gating checks. `None` if it is of a release without checks.
 pub(crate) async fn request(host: &Host) -> Result<Option<Report>> {
+    request_scope(host, Scope::Gating).await
+}
+
+/// Like [`request`], for the checks of `scope` that both this wladm and the agent know.
+pub(crate) async fn request_scope(host: &Host, scope: Scope) -> Result<Option<Report>> {
     if host.settings.witness {
         return Ok(Some(Report::new()));
     }
-    let exchange = async {
-        let mut bytes = Vec::new();
-        UnixStream::connect(SOCKET).await?.take(MAX_REPORT_BYTES).read_to_end(&mut bytes).await?;
-        anyhow::Ok(serde_json::from_slice(&bytes)?)
-    };
+    let exchange = exchange(Path::new(DIRECTORY), scope);
     match timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(anyhow!("no response in {TIMEOUT:?}"))) {
         Ok(report) => Ok(Some(report)),
         Err(_) if is_earlier_release(host) => Ok(None),
@@ -57,7 +96,69 @@ pub(crate) async fn request(host: &Host) -> Result<Option<Report>> {
     }
 }
 
+async fn exchange(directory: &Path, scope: Scope) -> Result<Report> {
+    let stream = if scope == Scope::All
+        && let Ok(stream) = UnixStream::connect(directory.join(ALL_SOCKET)).await
+    {
+        stream
+    } else {
+        UnixStream::connect(directory.join(GATING_SOCKET)).await?
+    };
+    let mut bytes = Vec::new();
+    stream.take(MAX_REPORT_BYTES).read_to_end(&mut bytes).await?;
+
+    let mut report = Report::new();
+    for (name, outcome) in serde_json::from_slice::<BTreeMap<String, Value>>(&bytes)? {
+        // The agent of a later release may have more checks.
+        if let Ok(check) = serde_json::from_value(name.into()) {
+            report.insert(check, serde_json::from_value(outcome)?);
+        }
+    }
+    Ok(report)
+}
+
 /// The command `preflight` came with the checks.
 fn is_earlier_release(host: &Host) -> bool {
     help_lacks(&host.wladm, &["--help"], "preflight")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::{Check, Outcome};
+
+    #[tokio::test]
+    async fn the_wladm_of_0_4_0_gets_only_the_checks_that_it_knows() {
+        let directory = tempfile::tempdir().unwrap();
+        let listener = Listener::bind_in(directory.path()).unwrap();
+        let report = Report::from(Check::ALL.map(|check| (check, Outcome::Passed(String::new()))));
+        let serve = async || listener.accept().await.unwrap().respond(report.clone()).await.unwrap();
+
+        let mut earlier = UnixStream::connect(directory.path().join("agent.sock")).await.unwrap();
+        serve().await;
+        let mut text = String::new();
+        earlier.read_to_string(&mut text).await.unwrap();
+        assert_eq!(
+            text,
+            r#"{"Store":{"Passed":""},"PodNetwork":{"Passed":""},"Service":{"Passed":""},"Dns":{"Passed":""}}"#
+        );
+
+        let (all, ()) = tokio::join!(exchange(directory.path(), Scope::All), serve());
+        assert_eq!(all.unwrap(), report);
+    }
+
+    #[tokio::test]
+    async fn an_agent_of_another_release_gives_the_checks_that_both_know() {
+        let directory = tempfile::tempdir().unwrap();
+        // As after a rollback, the other socket's file is left.
+        let Listener { gating, all } = Listener::bind_in(directory.path()).unwrap();
+        drop(all);
+        let serve = async {
+            let mut stream = gating.accept().await.unwrap().0;
+            stream.write_all(br#"{"Dns":{"Passed":""},"Later":{"Unheard":1}}"#).await.unwrap();
+        };
+
+        let (report, ()) = tokio::join!(exchange(directory.path(), Scope::All), serve);
+        assert_eq!(report.unwrap(), [(Check::Dns, Outcome::Passed(String::new()))].into());
+    }
 }

@@ -66,6 +66,11 @@ impl StandIns {
         Ok(Self { ranges, first: first.into(), last: last.into(), _responders: responders })
     }
 
+    /// The endpoint that exchanges packets with other nodes, on a link that carries `mtu`.
+    pub(super) fn outward(&self, mtu: u16) -> std::io::Result<&Endpoint> {
+        super::path_mtu::widen_link(&self.last, 1, mtu).map(|()| &*self.last)
+    }
+
     pub(super) async fn pod_network(&self, peers: &[Peer], cluster: &ClusterRecord) -> Observation {
         for address in self.last.addresses() {
             let connected = probes::connect(Some(&self.first), (*address, RESPONDER_PORT).into()).await;

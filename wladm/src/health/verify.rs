@@ -7,7 +7,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::causes::SOME_PEERS_UNREACHABLE;
-use super::{Outcome, Report, readiness, socket};
+use super::{Outcome, Report, Scope, readiness, socket};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 
@@ -30,7 +30,7 @@ impl VerifyArgs {
         if self.skip_checks {
             return Ok(());
         }
-        verify(host, progress, Duration::from_secs(limit.timeout)).await.map_err(|error| {
+        verify_scope(host, Scope::All, progress, Duration::from_secs(limit.timeout)).await.map_err(|error| {
             anyhow!(
                 "this host is set up and stays so, but it does not work yet:\n- {error:#}\nFix that and run the \
                  command again, or add --skip-checks to go on without. `wladm status` repeats the checks."
@@ -55,12 +55,18 @@ pub(crate) async fn warn_of_failures(host: &Host, progress: &mut Progress) {
     }
 }
 
-/// Waits until the checks pass, or fails with their problems.
+/// Waits until the gating checks pass, or fails with their problems.
 pub(crate) async fn verify(host: &Host, progress: &mut Progress, limit: Duration) -> Result<()> {
+    verify_scope(host, Scope::Gating, progress, limit).await
+}
+
+/// Like [`verify`], and warns of the other checks of `scope` that fail.
+async fn verify_scope(host: &Host, scope: Scope, progress: &mut Progress, limit: Duration) -> Result<()> {
     let services = host.supervisor.installed()?;
     let round = async || {
         progress.show(step_name(host));
-        let (report, unready) = tokio::join!(socket::request(host), readiness::problems(host, &services));
+        let (report, unready) =
+            tokio::join!(socket::request_scope(host, scope), readiness::problems(host, &services));
         let verdict = match report {
             Ok(Some(report)) => Verdict::of(&report),
             Ok(None) => Verdict::note("Nothing was tested: the agent is of an earlier release.".to_owned()),
@@ -123,6 +129,9 @@ impl Verdict {
         for (check, outcome) in report {
             let name = check.name();
             match outcome {
+                _ if !Scope::Gating.includes(*check) => {
+                    verdict.notes.extend(outcome.failure().map(|failure| format!("Warning: {failure}")));
+                }
                 Outcome::Passed(_) => {}
                 Outcome::Skipped(why) => verdict.notes.push(format!("The {name} check was skipped: {why}.")),
                 Outcome::Pending(why) => verdict.problems.push(format!("{name}: not tested, since {why}")),
@@ -180,6 +189,15 @@ mod tests {
     async fn rounds_back_off_until_the_timeout() {
         assert_eq!(poll_host(2, 2).await, (true, 2, 5));
         assert!(matches!(poll_host(u64::MAX, 0).await, (false, 500, ..100)));
+    }
+
+    #[test]
+    fn a_check_that_0_4_0_lacks_only_warns() {
+        let failed = Outcome::Failed(Failure::new("LargePacketsDropped", "cause", "remedy"));
+        for (outcome, notes) in [(failed, 1), (Outcome::Pending(String::new()), 0)] {
+            let verdict = Verdict::of(&Report::from([(Check::PathMtu, outcome)]));
+            assert_eq!((verdict.problems.len(), verdict.notes.len()), (0, notes), "{verdict:?}");
+        }
     }
 
     #[test]

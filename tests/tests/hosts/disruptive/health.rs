@@ -22,7 +22,7 @@ fn a_node_whose_pods_are_cut_off_is_not_healthy() -> Result<()> {
     lab.wladm_on("worker1", &format!("{} --snapshotter stargz", join.replacen("join", "preflight", 1)))?;
     lab.wladm_on("worker1", &join)?;
     let status = lab.wladm_on("worker1", "status")?;
-    ensure!(status.matches("passed").count() == 4 && status.contains("to 1 other"), "{status}");
+    ensure!(status.matches("passed").count() == 5 && status.contains("to 1 other"), "{status}");
 
     a_forward_chain_that_drops_is_named_everywhere(lab, &join)?;
     a_dropped_pod_range_is_noticed(lab)?;

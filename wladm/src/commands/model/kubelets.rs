@@ -17,7 +17,8 @@ use crate::health::backups::printable;
 use crate::health::host_report::HostReport;
 use crate::machine::API_PORT;
 use crate::network::readyz;
-use crate::node::{Host, leaves};
+use crate::node::host::Host;
+use crate::node::leaves;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_NODES: usize = 64;

@@ -24,7 +24,7 @@ use crate::cluster::{self, connect};
 use crate::commands::{addons, backup};
 use crate::config::Component;
 use crate::health::host_report::HostReport;
-use crate::health::{Check, Failure, backups, conditions, readiness, socket};
+use crate::health::{Check, Failure, Scope, backups, conditions, readiness, socket};
 use crate::machine::{API_PORT, Machine};
 use crate::network::readyz;
 use crate::node::data_directory::DataDirectory;
@@ -53,6 +53,15 @@ const MAX_TEXT_CHARS: usize = 1024;
 
 /// Observes this host. `wanted` is the release of the running wladm, if the host is to have that.
 pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Member> {
+    member_with_checks(host, wanted, Scope::Gating).await
+}
+
+/// Like [`member`], with the checks of `scope`.
+pub(crate) async fn member_with_checks(
+    host: &Host,
+    wanted: Option<&Manifest>,
+    scope: Scope,
+) -> Result<Member> {
     let mut failures = Vec::new();
     // First, since all else fails without the disk or the address.
     for (cause, remedy) in data_links::missing_disks(host) {
@@ -76,7 +85,7 @@ pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
     });
     let running = host.supervisor.observe()?;
     let probes = services::desired(host).into_iter().map(|one| service(host, one.name, &installed, &running));
-    let (services, checks) = tokio::join!(join_all(probes), socket::request(host));
+    let (services, checks) = tokio::join!(join_all(probes), socket::request_scope(host, scope));
     let checks = checks.unwrap_or_else(|error| {
         failures.push(Failure::new("AgentSilent", format!("{error:#}"), agent_log));
         None

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::certificates::HostCertificate;
 use super::file::{HostSpec, State};
@@ -18,7 +18,7 @@ use crate::cluster::record::ClusterRecord;
 use crate::commands::addons;
 use crate::config::{ClusterConfig, Component};
 use crate::health::host_report::HostReport;
-use crate::health::{Check, Failure, Report};
+use crate::health::{Check, Failure, Report, Scope};
 use crate::node::members::StrayMember;
 use crate::node::release;
 use crate::node::settings::HostSettings;
@@ -77,7 +77,8 @@ pub(crate) struct Member {
     pub release: ReleaseState,
     pub services: Vec<ServiceView>,
     pub certificates: Vec<HostCertificate>,
-    /// Empty if the agent ran none.
+    /// Empty if the agent ran none. `wladm apply` receives only the gating ones.
+    #[serde(serialize_with = "gating_only")]
     pub checks: Report,
     pub addons: addons::Report,
     /// What the host has diagnosed itself, such as a lost address.
@@ -163,7 +164,8 @@ pub(crate) struct NodeView {
     pub kubelet_error: Option<String>,
     /// The conditions that keep it from its work although it is Ready, such as disk pressure.
     pub problems: Vec<Failure>,
-    /// The conditions that report a failing check.
+    /// The conditions that report a failing check. `wladm apply` receives only the gating ones.
+    #[serde(serialize_with = "gating_only")]
     pub failing: BTreeMap<Check, Failure>,
     /// Why the kubelet cannot start pods.
     pub sandbox_error: Option<String>,
@@ -236,4 +238,11 @@ impl ClusterView {
     pub(crate) fn has_store(&self, name: &str) -> bool {
         self.record.store_members().any(|one| one.name == name)
     }
+}
+
+fn gating_only<T: Serialize, S: Serializer>(
+    checks: &BTreeMap<Check, T>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(checks.iter().filter(|(check, _)| Scope::Gating.includes(**check)))
 }

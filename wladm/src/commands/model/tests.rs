@@ -100,6 +100,22 @@ fn a_lone_witness_is_told_to_give_a_backup() {
 }
 
 #[test]
+fn a_check_that_0_4_0_lacks_fails_status_and_never_reaches_apply() {
+    let conditions =
+        json!([{"type": "Ready", "status": "True"}, {"type": "PathMTUProblem", "status": "True"}]);
+    let worker = json!({"metadata": {"name": "w"}, "status": {"conditions": conditions}});
+    let view = seen_from_cp1(&[node("cp1", "True", ""), api::decode::from_value(&worker).unwrap()]);
+    let failed = Outcome::Failed(crate::health::Failure::new("LargePacketsDropped", "cause", "remedy"));
+    let own = Member { checks: [(Check::PathMtu, failed)].into(), ..Member::default() };
+    assert_eq!(status(&view, own.clone()), ["Fault LargePacketsDropped cp1", "Fault PathMTUProblem w"]);
+
+    let sent = json!((view, own)).to_string();
+    assert!(!sent.contains("PathMtu"), "{sent}");
+    let (view, own) = serde_json::from_str(&sent).unwrap();
+    assert_eq!(status(&view, own), [""; 0]);
+}
+
+#[test]
 fn conditions_count_unless_they_are_stale() {
     let nodes = [("cp1", "True"), ("down", "Unknown"), ("up", "True")]
         .map(|(name, ready)| node(name, ready, "no\u{1b}[2J"));
