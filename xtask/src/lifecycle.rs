@@ -15,7 +15,7 @@ use crate::lab::Lab;
 /// Flags of `cargo xtask lifecycle`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LifecycleArgs {
-    /// The seed of the hosts' roles and of the steps [default: a random one, which is printed].
+    /// The seed of the IP families, the sites, the hosts' roles and the steps [default: a random one, which is printed].
     #[arg(long)]
     seed: Option<u64>,
     /// For how long new steps begin.

@@ -177,7 +177,7 @@ fn script(page: &str) -> Result<String> {
 }
 
 /// Rejects a block without hosts, which would set up or reset the developer's machine.
-fn host_script(page: &str) -> Result<String> {
+pub(crate) fn host_script(page: &str) -> Result<String> {
     let mut blocks = page.split("```sh").skip(1);
     ensure!(blocks.all(|block| block.trim_start().starts_with("# On ")), "an sh block lacks `# On HOST`");
     Ok(include_str!("../hosts.sh").to_owned() + &steps(page).concat())

@@ -27,7 +27,7 @@ pub(crate) fn start_s3(site: &mut Site) -> Result<()> {
     let weed = std::env::var(WEED).context("run this as `cargo xtask whole-cluster`")?;
     let host = site.hosts().pop().context("the file has no host")?;
     site.file["hosts"].as_array_mut().map(Vec::pop);
-    let address = site.address(&host)?;
+    let address = site.address(&host);
     // SeaweedFS has sockets in /tmp, which the hosts otherwise share with this machine.
     let script = format!(
         "ip route delete default
@@ -69,12 +69,10 @@ fn destroy_hosts(site: &mut Site) -> Result<()> {
         site.lab().wladm(&format!("node wipe {host}"))?;
     }
     for host in site.hosts() {
-        site.lab().wladm(&format!("node start {host}"))?;
+        site.start(&host)?;
         expect(&site.shell(&host, "find /etc /var/lib -name windlass -o -name '*.aof'")?, "")?;
-        site.start_sshd(&host)?;
     }
-    fs::remove_file(site.lab().kubeconfig())?;
-    nat::install_router(site)
+    Ok(fs::remove_file(site.lab().kubeconfig())?)
 }
 
 fn restore(site: &mut Site, archive: &str) -> Result<()> {

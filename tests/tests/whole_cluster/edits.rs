@@ -49,8 +49,7 @@ fn start_over(site: &mut Site) -> Result<()> {
     site.lab().wladm("node stop worker1")?;
     rejected(site.apply("--yes"), &["--new-cluster"])?;
     rejected(site.apply("--yes --new-cluster"), &["worker1, so it is skipped"])?;
-    site.lab().wladm("node start worker1")?;
-    site.start_sshd("worker1")?;
+    site.start("worker1")?;
 
     site.shell("worker1", "ip route add 10.244.9.0/24 dev eth0")?;
     rejected(site.apply("--yes"), &["overlaps 10.244.9.0/24"])?;
@@ -66,8 +65,7 @@ fn worker_catches_up(site: &mut Site) -> Result<()> {
     redis::write_during(site, || {
         site.kill_apply_at("Configuring cp1")?;
         rejected(site.apply("--yes"), &["worker1, so it is skipped"])?;
-        site.lab().wladm("node start worker1")?;
-        site.start_sshd("worker1")?;
+        site.start("worker1")?;
         rejected(site.apply("--check"), &["on worker1: its labels or taints differ"])?;
         site.apply("--yes")
     })?;
@@ -84,8 +82,7 @@ fn move_data(site: &mut Site) -> Result<()> {
     // A step outlives its connection, but not a power cut.
     site.kill_apply_at("Copying the data")?;
     site.lab().wladm("node stop cp1")?;
-    site.lab().wladm("node start cp1")?;
-    site.start_sshd("cp1")?;
+    site.start("cp1")?;
     site.apply("--yes")?;
     ensure!(eventually("Redis", || redis::writes(site))? == before);
     site.shell("cp1", "ls -d /var/lib/disk/volumes/pvc-*").map(drop)

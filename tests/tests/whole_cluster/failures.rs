@@ -38,8 +38,7 @@ fn killed_apply(site: &mut Site) -> Result<()> {
     // A step outlives its connection, but not a power cut.
     site.kill_apply_at("worker1: Starting the container runtime")?;
     site.lab().wladm("node stop worker1")?;
-    site.lab().wladm("node start worker1")?;
-    site.start_sshd("worker1")?;
+    site.start("worker1")?;
     println!("{}", site.apply("--yes")?);
     ensure!(site.apply("")?.contains("Nothing to do"));
     site.shell("cp1", "test -e /var/lib/disk/store/identity.json").map(drop)
@@ -50,7 +49,7 @@ fn bad_configuration(site: &mut Site) -> Result<()> {
     // Only cp1 can listen there.
     let flags = format!(
         "{{kubelet: [--max-pods=77], scheduler: ['--ops-bind-address={}:10259']}}",
-        site.address("cp1")?
+        site.address("cp1")
     );
     std::fs::write(&file, format!("apiVersion: wladm/v1\nkind: ClusterConfig\nextraFlags: {flags}"))?;
     let result = lab.wladm_on("cp1", &format!("config apply --all {file}"));
@@ -100,7 +99,7 @@ fn bad_settings(site: &mut Site) -> Result<()> {
 fn misconfigured_worker(site: &mut Site) -> Result<()> {
     let (lab, file) = (site.lab(), site.path("config.yaml"));
     // Only cp1 can listen there.
-    let flags = format!("{{kubelet: [--max-pods=77, --address={}]}}", site.address("cp1")?);
+    let flags = format!("{{kubelet: [--max-pods=77, --address={}]}}", site.address("cp1"));
     std::fs::write(&file, format!("apiVersion: wladm/v1\nkind: ClusterConfig\nextraFlags: {flags}"))?;
     let (apply, revert) =
         (format!("config apply --all {file}"), "config apply --all /etc/windlass/previous-config.yaml");
@@ -113,7 +112,7 @@ fn misconfigured_worker(site: &mut Site) -> Result<()> {
 }
 
 fn removed_worker(site: &mut Site) -> Result<()> {
-    let server = format!("--server=https://{}:6443", site.address("cp1")?);
+    let server = format!("--server=https://{}:6443", site.address("cp1"));
     let read = |host, name| {
         site.shell(host, &format!("kubectl --kubeconfig /etc/windlass/{name}.conf {server} get --raw /api"))
     };

@@ -4,14 +4,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_tests::lab::{eventually, expect};
 
+use crate::network::IpFamily;
 use crate::site::Site;
 use crate::{disaster, nat, redis};
 
 #[test]
 fn a_file_becomes_a_cluster_that_changes_under_load_and_outlives_its_hosts() -> Result<()> {
-    Site::boot(3, 3)?.run(&[
+    Site::boot_in(nat::layout(IpFamily::Ipv4), 3, 3)?.run(&[
         ("a sixth host serves S3", disaster::start_s3),
-        ("a worker moves behind NAT", nat::install_router),
         ("five hosts from file to Ready", create_with_settings),
         ("a second run changes nothing", apply_again),
         ("Redis starts on the data directory", start_redis),
@@ -19,7 +19,7 @@ fn a_file_becomes_a_cluster_that_changes_under_load_and_outlives_its_hosts() -> 
         ("one command upgrades all hosts", upgrade),
         ("a changed file reconfigures them", reconfigure),
         ("all hosts are lost and restored", disaster::survive),
-        ("logs and exec pass the new NAT", nat::reach_kubelet),
+        ("logs and exec pass the NAT again", nat::reach_kubelet),
         ("a host leaves only when told to", remove),
         ("logs and exec outlive a control plane's certificates", nat::reach_kubelet),
     ])

@@ -1,5 +1,6 @@
 //! The workload: Redis on a local volume, reached through a NodePort of another host.
 
+use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use windlass_tests::lab::{binary, eventually, expect};
 use crate::site::Site;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/example");
-const PORT: &str = "30379";
+const PORT: u16 = 30379;
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts Redis, which only `host` can take.
@@ -26,7 +27,7 @@ pub(crate) fn deploy(site: &Site, host: &str) -> Result<()> {
         "default",
         &format!("{{apiVersion: v1, kind: Service, metadata: {{name: outside}}, spec: {spec}}}"),
     )?;
-    eventually("Redis", || request(&site.address("cp1")?, &["set", "writes", "0"])).map(drop)
+    eventually("Redis", || request(site.address("cp1"), &["set", "writes", "0"])).map(drop)
 }
 
 /// Loads the image that [`deploy`] has built.
@@ -36,18 +37,18 @@ pub(crate) fn load_image(site: &Site, host: &str) -> Result<()> {
 
 /// The number of writes that Redis has.
 pub(crate) fn writes(site: &Site) -> Result<u64> {
-    Ok(request(&site.address("cp1")?, &["get", "writes"])?.parse()?)
+    Ok(request(site.address("cp1"), &["get", "writes"])?.parse()?)
 }
 
 /// Writes, each time on a new connection, for as long as `event` runs. Fails if any write fails or is lost.
 /// Returns the output of `event`.
 pub(crate) fn write_during(site: &Site, event: impl FnOnce() -> Result<String> + Send) -> Result<String> {
-    let (address, mut count) = (site.address("cp1")?, writes(site)?);
+    let (address, mut count) = (site.address("cp1"), writes(site)?);
     std::thread::scope(|scope| {
         let event = scope.spawn(event);
         while !event.is_finished() {
             count += 1;
-            expect(&request(&address, &["incr", "writes"])?, &count.to_string())?;
+            expect(&request(address, &["incr", "writes"])?, &count.to_string())?;
             std::thread::sleep(WRITE_INTERVAL);
         }
         let output = event.join().expect("the event does not panic")?;
@@ -56,13 +57,14 @@ pub(crate) fn write_during(site: &Site, event: impl FnOnce() -> Result<String> +
     })
 }
 
-fn request(address: &str, words: &[&str]) -> Result<String> {
-    request_at(address, PORT, words)
+fn request(address: IpAddr, words: &[&str]) -> Result<String> {
+    request_at((address, PORT).into(), words)
 }
 
-pub(crate) fn request_at(address: &str, port: &str, words: &[&str]) -> Result<String> {
+pub(crate) fn request_at(address: SocketAddr, words: &[&str]) -> Result<String> {
     let mut command = Command::new("redis-cli");
-    command.env("REDISCLI_AUTH", "an-example-not-a-secret").args(["-e", "-h", address, "-p", port]);
+    command.env("REDISCLI_AUTH", "an-example-not-a-secret");
+    command.args(["-e", "-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
     let output = command.args(words).output()?;
     ensure!(output.status.success(), "{words:?} failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

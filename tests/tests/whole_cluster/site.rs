@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -13,6 +14,8 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use windlass_tests::lab::{Lab, LabGuard, binary, call, eventually, expect};
 
+use crate::network::{self, IpFamily, Layout, Network};
+
 /// The directory of Debian's unpacked openssh-server and sudo.
 const PACKAGES: &str = "WINDLASS_TEST_SSHD";
 const COMPONENTS: [&str; 7] =
@@ -22,6 +25,8 @@ pub(crate) struct Site {
     /// The lab's name.
     pub name: String,
     guard: LabGuard,
+    /// Dropped after `guard`, which may save the state of hosts behind its routers.
+    network: Network,
     /// The workstation's files. The hosts see them too.
     directory: tempfile::TempDir,
     /// The cluster file, which [`Site::apply`] writes.
@@ -33,16 +38,32 @@ pub(crate) struct Site {
 impl Site {
     /// Boots the hosts, and lists them in the file. Control planes are reached as root, workers through sudo.
     pub(crate) fn boot(control_planes: u8, workers: u8) -> Result<Self> {
-        Self::boot_as("apply", "10.230.2.0/24", control_planes, workers)
+        Self::boot_in(Layout::default(), control_planes, workers)
+    }
+
+    /// Boots the hosts in the sites and IP families of `layout`.
+    pub(crate) fn boot_in(layout: Layout, control_planes: u8, workers: u8) -> Result<Self> {
+        Self::boot_as("apply", "10.230.2.0/24", layout, control_planes, workers)
     }
 
     /// Boots the hosts in a lab of this name and subnet.
-    pub(crate) fn boot_as(name: &str, subnet: &str, control_planes: u8, workers: u8) -> Result<Self> {
-        let flags =
-            format!("--isolated --subnet {subnet} --control-planes {control_planes} --workers {workers}");
+    pub(crate) fn boot_as(
+        name: &str,
+        subnet: &str,
+        layout: Layout,
+        control_planes: u8,
+        workers: u8,
+    ) -> Result<Self> {
+        let family = layout.family;
+        let size = format!("--control-planes {control_planes} --workers {workers}");
+        let guard = Lab::empty(name, &format!("--isolated --subnet {subnet} {size} {}", family.lab_flag()))?;
+        let numbered = |prefix, count| (1..=count).map(move |number| format!("{prefix}{number}"));
+        let names = Vec::from_iter(numbered("cp", control_planes).chain(numbered("worker", workers)));
+
         let mut site = Self {
             name: name.to_owned(),
-            guard: Lab::empty(name, &flags)?,
+            network: Network::create(name, &names, layout)?,
+            guard,
             directory: tempfile::tempdir()?,
             file: Value::Null,
             sudo_password: None,
@@ -56,23 +77,36 @@ impl Site {
         fs::write(&known_hosts, format!("* {}", fs::read_to_string(format!("{host_key}.pub"))?))?;
         let config = format!("IdentityFile {key}\nIdentityAgent none\nUserKnownHostsFile {known_hosts}\n");
         fs::write(site.path("ssh_config"), config)?;
+
         let mut hosts = Vec::new();
-        for (prefix, count, role, user) in
-            [("cp", control_planes, "control-plane", "root"), ("worker", workers, "worker", "deployer")]
-        {
-            for name in (1..=count).map(|number| format!("{prefix}{number}")) {
-                site.start_sshd(&name)?;
-                hosts.push(
-                    json!({ "name": name, "role": role, "ssh": format!("{user}@{}", site.address(&name)?) }),
-                );
-            }
+        for name in names {
+            site.connect(&name)?;
+            let (role, user) =
+                if name.starts_with("cp") { ("control-plane", "root") } else { ("worker", "deployer") };
+            let ssh = match site.network.sshd(&name) {
+                sshd if sshd.port() == 22 => format!("{user}@{}", sshd.ip()),
+                forwarded => format!("ssh://{user}@{forwarded}"),
+            };
+            hosts.push(json!({ "name": name, "role": role, "ssh": ssh }));
         }
         site.file = json!({ "apiVersion": "wladm/v1", "kind": "Cluster", "hosts": hosts });
+        // wladm chooses the ranges of a single family by itself.
+        if matches!(family, IpFamily::DualIpv4First | IpFamily::DualIpv6First) {
+            site.file["config"] = family.config();
+        }
         Ok(site)
     }
 
-    /// Starts sshd on a host that has just booted. The mount and the users exist only in that host.
-    pub(crate) fn start_sshd(&self, host: &str) -> Result<()> {
+    /// Boots a host that is off, in its site and with sshd.
+    pub(crate) fn start(&self, host: &str) -> Result<()> {
+        self.lab().wladm(&format!("node start {host}"))?;
+        self.connect(host)
+    }
+
+    /// Puts a host that has just booted into its site, and starts sshd. The mount and the users exist only in that host.
+    fn connect(&self, host: &str) -> Result<()> {
+        self.network.attach(host)?;
+
         let packages = std::env::var(PACKAGES).context("run ./deploy/test or `cargo xtask whole-cluster`")?;
         let (key, host_key) = (self.path("key.pub"), self.path("host-key"));
         // An ordinary user may have unpacked the packages. OpenSSH 10 needs its helpers in /usr/lib/openssh, and
@@ -94,10 +128,11 @@ impl Site {
                  -o PasswordAuthentication=no"
         );
         self.shell(host, &script)?;
-        // A host that boots again has a new MAC address, which the workstation learns from this ARP request.
-        self.shell(host, "ip neighbour replace $(hostname -i | sed 's/[0-9]*$/1/') dev eth0 use")?;
-        let address = format!("{}:22", self.address(host)?);
-        eventually("sshd", || Ok(std::net::TcpStream::connect(&address)?)).map(drop)
+        eventually("sshd", || Ok(std::net::TcpStream::connect(self.network.sshd(host))?)).map(drop)
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
     }
 
     pub(crate) fn lab(&self) -> &Lab {
@@ -108,12 +143,12 @@ impl Site {
         self.directory.path().join(name).display().to_string()
     }
 
-    pub(crate) fn address(&self, host: &str) -> Result<String> {
-        self.shell(host, "hostname -i")
+    pub(crate) fn address(&self, host: &str) -> IpAddr {
+        self.network.address(host)
     }
 
     pub(crate) fn shell(&self, host: &str, script: &str) -> Result<String> {
-        call("wladm", &["lab", "--name", &self.name, "exec", host, "--", "sh", "-ec", script], "")
+        network::shell(&self.name, host, script)
     }
 
     /// The names of the hosts in the file.

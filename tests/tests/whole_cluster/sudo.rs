@@ -5,7 +5,7 @@ use windlass_tests::lab::{binary, expect, rejected};
 
 use crate::site::Site;
 
-/// Creates a cluster on cp1 as that user, runs the commands that wladm suggests, and resets the host.
+/// Creates a cluster on cp1 as that user, and runs the commands that wladm suggests.
 pub(crate) fn follow_suggestions(site: &mut Site) -> Result<()> {
     // The build directory may be closed to other users, and the hosts share this machine's /root.
     let binaries = binary("");
@@ -18,10 +18,7 @@ pub(crate) fn follow_suggestions(site: &mut Site) -> Result<()> {
             binaries.display()
         ),
     )?;
-    let as_user = |line: &str| {
-        let user = "setpriv --reuid deployer --regid deployer --clear-groups --reset-env";
-        site.shell("cp1", &format!("{user} sh -ec 'cd; PATH=/run/bin:$PATH; {line}'"))
-    };
+    let as_user = |line: &str| run_as_user(site, line);
     let init = || {
         // Some configurations of sudo keep HOME.
         let printed = as_user("sudo env HOME=$HOME wladm init")?;
@@ -41,10 +38,13 @@ pub(crate) fn follow_suggestions(site: &mut Site) -> Result<()> {
     as_user("rm -r .kube")?;
     expect(&init()?, "wlctl get nodes")?;
     as_user("sudo wladm support-bundle")?;
-    expect(&as_user("find . -mindepth 1 ! -user deployer -o -perm /077")?, "")?;
+    expect(&as_user("find . -mindepth 1 ! -user deployer -o -perm /077")?, "")
+}
 
+/// Resets cp1, which also removes the user's kubeconfig.
+pub(crate) fn reset(site: &mut Site) -> Result<()> {
     site.lab().wladm_on("cp1", "reset --yes")?;
-    expect(&as_user("ls .kube")?, "")
+    expect(&run_as_user(site, "ls .kube")?, "")
 }
 
 /// Makes worker1's sudo ask for a password until the host is wiped.
@@ -61,4 +61,9 @@ pub(crate) fn require_password(site: &mut Site) -> Result<()> {
     }
     site.sudo_password = Some(PASSWORD);
     Ok(())
+}
+
+fn run_as_user(site: &Site, line: &str) -> Result<String> {
+    let user = "setpriv --reuid deployer --regid deployer --clear-groups --reset-env";
+    site.shell("cp1", &format!("{user} sh -ec 'cd; PATH=/run/bin:$PATH; {line}'"))
 }

@@ -5,15 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
 use serde::Serialize;
 use serde_json::{Value, json};
 use windlass_tests::lab::{binary, call, eventually};
 use windlass_tests::lifecycle::sequence::Disturbance;
 
 use super::hosts::{HOSTS, Host, Hosts, Invocation};
+use super::layout;
 use super::writers::{Database, Ledgers, Writers};
 
 const IMAGE: &str = "docker.io/library/busybox:1";
@@ -91,11 +92,10 @@ impl<'a> Admin<'a> {
             1 => &[("cp1", ControlPlane), ("cp2", ControlPlane), ("cp3", Witness), ("worker1", Worker)],
             _ => &[("cp1", ControlPlane), ("cp2", ControlPlane), ("cp3", ControlPlane), ("worker1", Worker)],
         };
-        hosts.announce(&format!("Seed {seed}: {roles:?}"));
+        hosts.announce(&format!("Seed {seed}: {roles:?} in {:?}", hosts.site.network().layout()));
 
         let mut random = StdRng::seed_from_u64(seed);
-        let config =
-            if random.random() { json!({ "virtualIP": hosts.subnet_address(100) }) } else { json!({}) };
+        let config = layout::config(hosts.site.network(), previous.is_some(), &mut random);
         let mut admin = Self {
             hosts,
             writers,

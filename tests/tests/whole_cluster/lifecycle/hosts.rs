@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -37,7 +37,6 @@ pub(super) struct Invocation {
 
 pub(super) struct Hosts<'a> {
     pub site: &'a Site,
-    addresses: BTreeMap<Host, Ipv4Addr>,
     outages: Mutex<BTreeMap<Host, Outage>>,
     transcript: File,
     started: Instant,
@@ -45,18 +44,16 @@ pub(super) struct Hosts<'a> {
 
 impl<'a> Hosts<'a> {
     pub(super) fn new(site: &'a Site, transcript: &Path) -> Result<Self> {
-        let addresses = HOSTS.into_iter().map(|host| Ok((host, site.address(host)?.parse()?)));
         Ok(Self {
             site,
-            addresses: addresses.collect::<Result<_>>()?,
             outages: Mutex::default(),
             transcript: File::create(transcript)?,
             started: Instant::now(),
         })
     }
 
-    pub(super) fn address(&self, host: Host) -> Ipv4Addr {
-        self.addresses[host]
+    pub(super) fn address(&self, host: Host) -> IpAddr {
+        self.site.address(host)
     }
 
     pub(super) fn is_reachable(&self, host: Host) -> bool {
@@ -79,13 +76,19 @@ impl<'a> Hosts<'a> {
             return self.site.lab().wladm(&format!("node stop {host}")).map(drop);
         }
 
-        // Before routing, so that the pods' packets are dropped too.
-        let workstation = self.subnet_address(1);
-        let rules = format!(
-            "chain in {{ type filter hook prerouting priority raw; iif eth0 ip saddr != {workstation} drop; }}; \
-             chain out {{ type filter hook postrouting priority raw; oif eth0 ip daddr != {workstation} drop; }}"
-        );
-        self.site.shell(host, &format!("nft 'table ip partition {{ {rules}; }}'")).map(drop)
+        // Before routing, so that the pods' packets are dropped too. IPv6 needs neighbour discovery for the workstation.
+        let chain = |name: &str, hook: &str, interface: &str, field: &str| {
+            let admit = |address: IpAddr| {
+                format!("{} {field} {address} accept; ", if address.is_ipv4() { "ip" } else { "ip6" })
+            };
+            let workstation = String::from_iter(self.site.network().workstation().map(admit));
+            format!(
+                "chain {name} {{ type filter hook {hook} priority raw; {workstation}\
+                 icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept; {interface} eth0 drop; }}; "
+            )
+        };
+        let chains = chain("in", "prerouting", "iif", "saddr") + &chain("out", "postrouting", "oif", "daddr");
+        self.site.shell(host, &format!("nft 'table inet partition {{ {chains} }}'")).map(drop)
     }
 
     /// Ends the host's outage, if it has one.
@@ -93,11 +96,8 @@ impl<'a> Hosts<'a> {
         let Some(outage) = self.outages().get(host).copied() else { return Ok(()) };
         self.log(&format!("{host} returns"));
         match outage {
-            Outage::Partition => drop(self.site.shell(host, "nft delete table ip partition")?),
-            Outage::PowerCut => {
-                self.site.lab().wladm(&format!("node start {host}"))?;
-                self.site.start_sshd(host)?;
-            }
+            Outage::Partition => drop(self.site.shell(host, "nft delete table inet partition")?),
+            Outage::PowerCut => self.site.start(host)?,
         }
         self.outages().remove(host);
         Ok(())
@@ -108,11 +108,6 @@ impl<'a> Hosts<'a> {
         self.log(&format!("{host} is destroyed"));
         self.outages().insert(host, Outage::PowerCut);
         self.site.lab().wladm(&format!("node wipe {host}")).map(drop)
-    }
-
-    pub(super) fn subnet_address(&self, last: u8) -> Ipv4Addr {
-        let [first, second, third, _] = self.address(HOSTS[0]).octets();
-        Ipv4Addr::new(first, second, third, last)
     }
 
     pub(super) fn spawn(&self, invocation: &Invocation) -> Result<Process> {
@@ -137,8 +132,8 @@ impl<'a> Hosts<'a> {
 
     /// Runs wlctl against the host's own API server, with the host's own credentials.
     pub(super) fn wlctl(&self, host: Host, arguments: &str) -> Result<String> {
-        let line =
-            format!("wlctl --server https://{}:6443 --request-timeout 10s {arguments}", self.address(host));
+        let server = SocketAddr::new(self.address(host), 6443);
+        let line = format!("wlctl --server 'https://{server}' --request-timeout 10s {arguments}");
         self.query(&Invocation { host: Some(host), line })?.checked()
     }
 

@@ -6,6 +6,7 @@
 mod admin;
 mod disturbance;
 mod hosts;
+mod layout;
 mod operations;
 mod process;
 mod remedies;
@@ -60,7 +61,8 @@ fn no_sequence_loses_data_or_splits_the_cluster() -> Result<()> {
         let mut taken = Vec::new();
         if let Err(error) = live(&options, seed, &given, deadline, &mut taken) {
             let steps = Vec::from_iter(taken.iter().map(Step::to_string)).join(",");
-            let failure = format!("--seed {seed} --steps {steps}\n{error:#}");
+            let layout = layout::draw(seed, options.previous.is_some());
+            let failure = format!("--seed {seed} --steps {steps}\nin {layout:?}\n{error:#}");
             println!("FAILED: {failure}");
             failures.push(failure);
         }
@@ -83,7 +85,8 @@ fn live(
     deadline: Instant,
     taken: &mut Vec<Step>,
 ) -> Result<()> {
-    let site = Site::boot_as(&options.lab, &options.subnet, 3, 2)?;
+    let layout = layout::draw(seed, options.previous.is_some());
+    let site = Site::boot_as(&options.lab, &options.subnet, layout, 3, 2)?;
     let hosts = Hosts::new(&site, &options.results.join(format!("seed-{seed}.log")))?;
     let writers = Writers::new(&hosts);
 
