@@ -3,6 +3,7 @@
 #![allow(unsafe_code, reason = "registering a descriptor with tokio is unsafe")]
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -29,9 +30,9 @@ impl Listener {
     pub(super) fn listen_for(&mut self, placement: Placement) -> io::Result<()> {
         let mut earlier = std::mem::take(self).links;
         for link in placement.values() {
-            if !self.links.contains_key(&link.index) {
+            if let Entry::Vacant(entry) = self.links.entry(link.index) {
                 let kept = earlier.remove(&link.index).filter(|listener| listener.own_mac == link.hardware);
-                self.links.insert(link.index, kept.map_or_else(|| LinkListener::open(link), Ok)?);
+                entry.insert(kept.map_or_else(|| LinkListener::open(link), Ok)?);
             }
         }
         self.placement = placement;

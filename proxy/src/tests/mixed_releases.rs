@@ -182,7 +182,7 @@ fn balancers(services: &[Service]) -> Balancers {
             endpoints.iter().flatten().map(|node| json!({"addresses": ["10.244.0.5"], "nodeName": node}));
         let slice = json!({"metadata": {}, "addressType": "IPv4", "endpoints": Vec::from_iter(endpoints)});
         balancers.update(
-            &Key::new("default", &address.to_string()),
+            &Key::new("default", address.to_string()),
             Some(&serde_json::from_value(service).unwrap()),
             &[Arc::new(serde_json::from_value(slice).unwrap())],
         );

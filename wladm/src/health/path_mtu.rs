@@ -44,7 +44,7 @@ pub(super) struct NarrowPath {
 
 /// The MTU that a new pod of this node gets.
 pub(super) fn pod_mtu(host: &Host) -> Result<u16> {
-    let list: Value = serde_json::from_str(&files::read(&host.path(&cni::proxy_file(host)))?)?;
+    let list: Value = serde_json::from_str(&files::read(&host.path(cni::proxy_file(host)))?)?;
     let ptp = list["plugins"].as_array().into_iter().flatten().find(|plugin| plugin["type"] == "ptp");
     let mtu = ptp.context("the proxy's CNI configuration lacks the plugin ptp")?["mtu"].as_u64();
     Ok(mtu.map_or(DEFAULT_MTU, |mtu| u16::try_from(mtu).unwrap_or(u16::MAX).max(MIN_SIZE)))
@@ -272,8 +272,7 @@ mod tests {
                 (outcome, path.map(|path| path.size))
             };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let outcomes =
-                runtime.block_on(futures_util::future::join_all([1, 2, 3, 4].map(|number| outcome(number))));
+            let outcomes = runtime.block_on(futures_util::future::join_all([1, 2, 3, 4].map(outcome)));
             assert!(
                 matches!(
                     outcomes[..],
