@@ -77,11 +77,12 @@ fn of_port(subject: Subject<'_>, failure: &mut Cause, port: &Value, error: &str)
         .extend(Some(listener::describe(subject.facts, subject.pod)).filter(|line| !line.is_empty()));
     let is_undeclared = !declared.is_empty() && declared.iter().all(|entry| entry["containerPort"] != number);
     let is_killed = failure.message.contains("killed");
-    let remedy = match listener::state(subject.facts, subject.pod, number, "TCP") {
+    let remedy = match listener::state(subject.facts, subject.pod, None, number, "TCP") {
         Some(Listening::Yes) => return None,
-        Some(Listening::OnLoopback) => {
-            "Make the application listen on 0.0.0.0 or ::, since the kubelet probes the pod's address."
-        }
+        Some(Listening::OnLoopback | Listening::OnIpv4Only) => &format!(
+            "Make the application listen on {}, since the kubelet probes the pod's address.",
+            listener::wildcards(subject.pod, None)
+        ),
         Some(Listening::OnOtherPorts) => "Set the probe's port to one that the pod listens on.",
         None if !error.contains("refused") => return None,
         None | Some(Listening::Nowhere) if is_undeclared => {

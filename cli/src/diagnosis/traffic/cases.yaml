@@ -23,6 +23,8 @@ parts:
 cases:
 - {name: a port that cannot be probed, is: Unknown, forbidden: [probes], shows: ["Could not read:", "listener on port 8080/TCP"], objects: &site [*service, *slice, *pod]}
 - {name: a listener needs no connection, is: Healthy, sockets: [{ip: "::", port: 8080, protocol: TCP}], accepts: [false], objects: *site}
+- {name: an IPv4 listener behind an IPv4 Service, is: Healthy, sockets: &ipv4 [{ip: 0.0.0.0, port: 8080, protocol: TCP}], accepts: [false], objects: *site}
+- {name: an IPv4 listener behind an IPv6 Service, is: Broken IPv4Only, sockets: *ipv4, accepts: [false], shows: ["listen on ::."], objects: [{id: Service/s, spec: {clusterIP: "fd00::2", selector: {app: a}, ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}, *slice, *pod]}
 - {name: a redirected port, is: Healthy, sockets: [], accepts: [true], objects: *site}
 - {name: an image without cat, is: Broken NotListening, accepts: [false], shows: [a connection was refused, unknown], hides: [Remedy], objects: *site}
 - {name: another protocol, is: Broken NotListening, sockets: [{ip: "::", port: 8080, protocol: UDP}], shows: [edit service s], objects: *site}

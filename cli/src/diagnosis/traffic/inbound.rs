@@ -199,7 +199,10 @@ impl Connection<'_> {
             service["spec"]["clusterIP"] == "None" && matches!(client, Client::Any | Client::Pod(_));
         if !is_direct
             || service_port == port.number
-            || matches!(listener::state(facts, pod, service_port, port.protocol)?, Listening::Yes)
+            || matches!(
+                listener::state(facts, pod, Some(service), service_port, port.protocol)?,
+                Listening::Yes
+            )
         {
             return None;
         }

@@ -17,14 +17,34 @@ const STARTUP_SECONDS: i64 = 10;
 pub(crate) enum Listening {
     Yes,
     OnLoopback,
+    /// The pod is called at an IPv6 address.
+    OnIpv4Only,
     OnOtherPorts,
     Nowhere,
 }
 
+/// Whether the pod is called at an IPv6 address: through `service`, or else at its primary address.
+fn is_called_in_ipv6(pod: &Value, service: Option<&Value>) -> bool {
+    let cluster_ip = service.and_then(|service| service.text("spec.clusterIP").parse::<IpAddr>().ok());
+    cluster_ip.or_else(|| pod.text("status.podIP").parse().ok()).is_some_and(|address| address.is_ipv6())
+}
+
+/// The addresses on which an application can listen to be reached, for a remedy.
+pub(crate) fn wildcards(pod: &Value, service: Option<&Value>) -> &'static str {
+    if is_called_in_ipv6(pod, service) { "::" } else { "0.0.0.0 or ::" }
+}
+
 /// `None` if the pod's sockets cannot be read.
-pub(crate) fn state(facts: &Facts, pod: &Value, number: i64, protocol: &str) -> Option<Listening> {
+pub(crate) fn state(
+    facts: &Facts,
+    pod: &Value,
+    service: Option<&Value>,
+    number: i64,
+    protocol: &str,
+) -> Option<Listening> {
     let sockets = sockets(facts, pod).ok()?;
     let is_reachable = |socket: &&Value| socket.text("ip").parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());
+    let has_family = |socket: &&Value| !is_called_in_ipv6(pod, service) || socket.text("ip").contains(':');
     let on_port =
         || sockets.iter().filter(|socket| socket["port"] == number && socket["protocol"] == protocol);
     // The node's own sockets say nothing of a pod on its network.
@@ -33,7 +53,8 @@ pub(crate) fn state(facts: &Facts, pod: &Value, number: i64, protocol: &str) -> 
     };
 
     Some(match () {
-        () if on_port().any(|socket| is_reachable(&socket)) => Listening::Yes,
+        () if on_port().filter(has_family).any(|socket| is_reachable(&socket)) => Listening::Yes,
+        () if on_port().any(|socket| is_reachable(&socket)) => Listening::OnIpv4Only,
         () if on_port().next().is_some() => Listening::OnLoopback,
         () if sockets.iter().filter(is_reachable).any(is_other) => Listening::OnOtherPorts,
         () => Listening::Nowhere,
@@ -67,7 +88,7 @@ pub(super) fn cause(facts: &Facts, service: &Value, pod: &Value, port: Port<'_>)
     }
 
     let read = sockets(facts, pod);
-    let state = state(facts, pod, port.number, port.protocol);
+    let state = state(facts, pod, Some(service), port.number, port.protocol);
     if matches!(state, Some(Listening::Yes)) || read == Err(None) {
         return None;
     }
@@ -90,13 +111,18 @@ pub(super) fn cause(facts: &Facts, service: &Value, pod: &Value, port: Port<'_>)
             .remedy("Set the Service's targetPort and protocol to what the pod listens on, or narrow its selector if this is another application's pod.")
             .command(&["edit", "service", service.name()])
     };
+    let to_wildcard = format!("Make the application listen on {}.", wildcards(pod, Some(service)));
     let cause = match state {
         Some(Listening::OnLoopback) => Cause::new(
             pod,
             "LoopbackOnly",
             &format!("port {port} is open only on the pod's loopback address"),
         )
-        .remedy("Make the application listen on 0.0.0.0 or ::."),
+        .remedy(&to_wildcard),
+        Some(Listening::OnIpv4Only) => {
+            Cause::new(pod, "IPv4Only", &format!("port {port} is open only in IPv4, and the Service is IPv6"))
+                .remedy(&to_wildcard)
+        }
         Some(Listening::OnOtherPorts) => to_other_port(silent),
         None if !declared.is_empty() && !declared.contains(&port.number) => {
             to_other_port(silent.evidence(&format!(

@@ -33,7 +33,7 @@
 - ask: service/binds-loopback
   source: https://toolstac.com/troubleshoot/kubernetes-service-not-accessible/service-connectivity-troubleshooting
   reasons: [LoopbackOnly]
-  remedy: "listen on 0.0.0.0"
+  remedy: "Make the application listen on"
   pod: {c: {command: [httpd, -f, -p, "127.0.0.1:8080"]}}
   service: *port
 - ask: service/target-port-name
