@@ -1,6 +1,6 @@
 //! The node autoscaler's settings in a lab, and the component flags that follow from them.
 
-use deploy::config::{Component, Config};
+use deploy::config::{ClusterConfig, Component};
 use serde::{Deserialize, Serialize};
 
 /// Where a control plane has the provider's address and its own client certificate.
@@ -17,7 +17,7 @@ pub(crate) struct Autoscaling {
 
 impl Autoscaling {
     /// Adds the components' flags to `config`, except those that the user's own configuration has.
-    pub(crate) fn configure(self, config: &mut Config, users: Option<&Config>) {
+    pub(crate) fn configure(self, config: &mut ClusterConfig, users: Option<&ClusterConfig>) {
         let (file, wait) = (format!("{ON_NODE}/cloud.yaml"), format!("{}s", self.scale_down_seconds));
         for (component, name, value) in [
             (Component::Kubelet, "cloud-provider", "external"),

@@ -58,7 +58,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
     // API servers of the first release may still run, and could not read encrypted Secrets.
     config.disable.insert(BuiltIn::SecretsEncryption);
     let secondary_address = lab.addresses(machine).take(config.service_ranges.len()).nth(1);
-    let host = Host {
+    let mut host = Host {
         machine: machine.clone(),
         secondary_address,
         supervisor: Supervisor::Lab,
@@ -68,7 +68,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
         joined: true,
         settings: Default::default(),
         cluster: Cluster {
-            config,
+            config: Default::default(),
             control_planes: lab.cluster.members.clone(),
             witnesses: Vec::new(),
             ca: keys.file("ca.crt")?.to_owned(),
@@ -77,6 +77,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
         },
         root,
     };
+    host.save_config(config)?;
     if machine.control_plane {
         keys.write(&host.path(PKI))?;
     } else {

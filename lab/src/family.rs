@@ -4,15 +4,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use deploy::config::Config;
-use deploy::text::Text;
+use deploy::config::ClusterConfig;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::subnet;
-
-const IPV6_POD_RANGE: &str = "fd00:10:244::/56";
-const IPV6_SERVICE_RANGE: &str = "fd00:10:96::/112";
 
 /// The value of `lab up --ip-family`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -61,41 +57,25 @@ impl IpFamilies {
         *self == Self::default()
     }
 
-    /// Replaces the default pod and Service ranges with one of each family.
-    pub(crate) fn set_default_ranges(self, config: &mut Config) {
-        let defaults = Config::default();
-        for (ranges, ipv4, ipv6) in [
-            (&mut config.pod_ranges, defaults.pod_ranges, IPV6_POD_RANGE),
-            (&mut config.service_ranges, defaults.service_ranges, IPV6_SERVICE_RANGE),
-        ] {
-            if *ranges == ipv4 {
-                let of = |family| match family {
-                    Family::V4 => ipv4[0],
-                    Family::V6 => Text(ipv6.parse().expect("the constant is a CIDR")),
-                };
-                *ranges = self.all().map(of).collect();
-            }
-        }
+    /// The default configuration, with a pod and a Service range of each family.
+    pub(crate) fn default_config(self) -> ClusterConfig {
+        let addresses = self.all().map(|family| family.address(Ipv4Addr::UNSPECIFIED));
+        ClusterConfig::for_addresses(&Vec::from_iter(addresses))
     }
 
     /// Fails unless the hosts have the addresses for a cluster with these ranges.
-    pub(crate) fn check_ranges(self, config: &Config) -> Result<()> {
-        let mut config = config.clone();
-        self.set_default_ranges(&mut config);
-
-        for (field, ranges) in [("podRanges", config.pod_ranges), ("serviceRanges", config.service_ranges)] {
-            let wanted = Vec::from_iter(ranges.iter().map(|range| Family::of(range.0.addr())));
-            let flag = match wanted[..] {
-                [Family::V6] => "ipv6",
-                [Family::V6, ..] => "dual-ipv6",
-                [_, _] => "dual",
-                _ => "ipv4",
-            };
-            ensure!(
-                Vec::from_iter(self.all()).starts_with(&wanted),
-                "the {field} of --config need a lab with --ip-family {flag}"
-            );
-        }
+    pub(crate) fn check_ranges(self, config: &ClusterConfig) -> Result<()> {
+        let wanted = Vec::from_iter(config.service_ranges.iter().map(|range| Family::of(range.0.addr())));
+        let flag = match wanted[..] {
+            [Family::V6] => "ipv6",
+            [Family::V6, ..] => "dual-ipv6",
+            [_, _] => "dual",
+            _ => "ipv4",
+        };
+        ensure!(
+            Vec::from_iter(self.all()).starts_with(&wanted),
+            "the ranges of --config need a lab with --ip-family {flag}"
+        );
         Ok(())
     }
 }
@@ -136,22 +116,16 @@ mod tests {
 
     #[test]
     fn a_configurations_own_ranges_must_fit_the_hosts() {
-        let ranges = |list: &[&str]| Vec::from_iter(list.iter().map(|range| Text(range.parse().unwrap())));
-        let ipv6 = Config {
-            pod_ranges: ranges(&["fd01::/56"]),
-            service_ranges: ranges(&["fd02::/112"]),
-            ..Config::default()
-        };
-
+        let ipv6 = IpFamilies::Ipv6.default_config();
         for (families, fits) in [
             (IpFamilies::Ipv4, false),
             (IpFamilies::Ipv6, true),
             (IpFamilies::Dual, false),
             (IpFamilies::DualIpv6, true),
         ] {
-            families.check_ranges(&Config::default()).unwrap();
+            families.check_ranges(&families.default_config()).unwrap();
             let error = families.check_ranges(&ipv6).err().map(|error| error.to_string());
-            let expected = "the podRanges of --config need a lab with --ip-family ipv6";
+            let expected = "the ranges of --config need a lab with --ip-family ipv6";
             assert_eq!(error.as_deref(), (!fits).then_some(expected), "{families:?}");
         }
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::config::{Component, Config, Registry};
+use deploy::config::{ClusterConfig, Component, Registry};
 use deploy::files;
 use deploy::format::Format;
 use deploy::machine::{API_PORT, Machine};
@@ -36,8 +36,8 @@ const PROVIDER_PORT: u16 = 8086;
 const LOAD_BALANCER_RANGE: [u8; 2] = [200, 250];
 /// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
 /// and each node's host state. Version 3 added `autoscaling`, version 4 `ports`, `volumes` and `registry`, version 5
-/// UDP ports, and version 6 IPv6. A lab is written in the oldest version that holds its settings, so that an earlier
-/// release can take it back.
+/// UDP ports, and version 6 IPv6 and new fields in `config`. A lab is written in the oldest version that holds its
+/// settings, so that an earlier release can take it back.
 const FORMAT: Format = Format { name: "lab state", version: 6 };
 
 /// The state of a lab, in `lab.json`.
@@ -81,7 +81,7 @@ pub(crate) struct Lab {
     /// Where the workers are, if not in `subnet`; this machine routes between the two.
     pub worker_subnet: Option<Text<Ipv4Net>>,
     /// The configuration from `--config`.
-    pub config: Option<Config>,
+    pub config: Option<ClusterConfig>,
     /// The settings from `--max-workers` and `--scale-down-after`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
@@ -114,10 +114,10 @@ pub(crate) struct Cluster {
     pub endpoint: SocketAddr,
     /// The control planes.
     pub members: Vec<Machine>,
-    /// The pod CIDR.
+    /// The primary pod CIDR.
     #[serde(with = "deploy::text")]
     pub pod_range: IpNet,
-    /// The Service CIDR.
+    /// The primary Service CIDR.
     #[serde(with = "deploy::text")]
     pub service_range: IpNet,
     /// Addresses for services of type LoadBalancer, as `first-last` for each IP family.
@@ -152,7 +152,7 @@ pub(crate) struct LabOptions {
     pub node_grace_seconds: u32,
     pub setup: Setup,
     pub worker_subnet: Option<Ipv4Net>,
-    pub config: Option<Config>,
+    pub config: Option<ClusterConfig>,
 }
 
 impl Lab {
@@ -182,7 +182,7 @@ impl Lab {
             (0..options.control_planes).map(machine("cp", FIRST_CONTROL_PLANE, true)).collect();
         let workers = (0..options.workers).map(machine("worker", FIRST_WORKER, false));
         let machines = members.iter().cloned().chain(workers).collect();
-        let config = options.config.clone().unwrap_or_default();
+        let config = options.config.clone().unwrap_or_else(|| options.ip_families.default_config());
         let load_balancer_ranges = options.ip_families.all().map(|family| {
             let [first, last] = LOAD_BALANCER_RANGE.map(|number| family.address(host(subnet, number)));
             format!("{first}-{last}")
@@ -266,6 +266,7 @@ impl Lab {
     pub(crate) fn save(&self) -> Result<()> {
         let version = match self.autoscaling {
             _ if !self.ip_families.is_default() => 6,
+            _ if self.config.as_ref().is_some_and(ClusterConfig::has_new_fields) => 6,
             _ if self.ports.iter().any(|port| port.protocol == Protocol::Udp) => 5,
             _ if self.published().next().is_some() || !self.volumes.is_empty() => 4,
             Some(_) => 3,
@@ -298,15 +299,15 @@ impl Lab {
     }
 
     /// The initial cluster configuration: the user's, with the lab's additions.
-    pub(crate) fn cluster_config(&self) -> Config {
+    pub(crate) fn cluster_config(&self) -> ClusterConfig {
         let cluster = &self.cluster;
-        let mut config = self.config.clone().unwrap_or_else(|| Config {
-            pod_ranges: vec![Text(cluster.pod_range)],
-            service_ranges: vec![Text(cluster.service_range)],
-            taint_control_planes: true,
-            ..Config::default()
+        let mut config = self.config.clone().unwrap_or_else(|| {
+            let mut config = self.ip_families.default_config();
+            config.pod_ranges[0] = Text(cluster.pod_range);
+            config.service_ranges[0] = Text(cluster.service_range);
+            config.taint_control_planes = true;
+            config
         });
-        self.ip_families.set_default_ranges(&mut config);
         config.name.clone_from(&cluster.name);
         config.extra_sans.push(cluster.endpoint.ip().to_string());
         if config.cloud_provider.is_none() && config.node_load_balancer.is_none() {
@@ -324,7 +325,7 @@ impl Lab {
     }
 
     /// Makes nodes pull from the lab's registry by the names under which this machine and pods push to it.
-    pub(crate) fn trust_registry(&self, config: &mut Config) {
+    pub(crate) fn trust_registry(&self, config: &mut ClusterConfig) {
         let Some(address) = self.registry else { return };
         let port = address.port();
         let on_gateway = SocketAddr::new(self.gateway(), port);
@@ -465,6 +466,21 @@ mod tests {
             let parse = |text: &str| text.parse::<serde_json::Value>().unwrap();
             assert_eq!(parse(&fs::read_to_string(&path).unwrap()), parse(stored));
         }
+    }
+
+    #[test]
+    fn a_new_configuration_field_is_kept_in_a_version_that_earlier_releases_reject() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = ClusterConfig::default();
+        config.pod_mtu = Some(1300);
+        Lab { directory: directory.path().to_owned(), config: Some(config), ..Lab::example() }
+            .save()
+            .unwrap();
+
+        let stored: serde_json::Value =
+            serde_json::from_slice(&fs::read(directory.path().join("lab.json")).unwrap()).unwrap();
+        assert_eq!(stored["version"], 6);
+        assert_eq!(Lab::open(directory.path()).unwrap().cluster_config().pod_mtu, Some(1300));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use client::kubeconfig::Kubeconfig;
 use client::{Client, Key};
 use deploy::cluster;
-use deploy::config::Config;
+use deploy::config::ClusterConfig;
 use deploy::node::Host;
 use deploy::progress::{Progress, Timeout};
 use deploy::text::comma_separated;
@@ -32,7 +32,9 @@ use crate::{
 
 /// Creates the lab, or starts, repairs and changes an existing one.
 pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
-    let config = args.config.as_deref().map(Config::load).transpose()?;
+    let families = Lab::find(directory)?.map(|lab| lab.ip_families).or(args.ip_family).unwrap_or_default();
+    let load = |path| ClusterConfig::load_beside(path, &families.default_config());
+    let config = args.config.as_deref().map(load).transpose()?;
     let mut lab = prepare(directory, name, args, config.as_ref())?;
     let is_new = lab.setup == Setup::Join && !has_cluster(&lab);
     let mut progress = Progress::new(Timeout { timeout: args.timeout });
@@ -81,7 +83,7 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
 }
 
 /// Plans the lab, checks that this machine can run it, and saves it.
-fn prepare(directory: &Path, name: &str, args: &UpArgs, config: Option<&Config>) -> Result<Lab> {
+fn prepare(directory: &Path, name: &str, args: &UpArgs, config: Option<&ClusterConfig>) -> Result<Lab> {
     // Labs that are created at the same time must not pick the same subnet or port.
     let labs = std::path::absolute(directory)?.with_file_name("");
     let lock = fs::create_dir_all(&labs).and_then(|()| File::open(&labs));
@@ -150,7 +152,11 @@ fn start_machines(lab: &Lab, progress: &mut Progress) -> Result<()> {
 async fn until_ready(lab: &Lab, boots: &BTreeMap<String, Timestamp>, progress: &mut Progress) -> Result<()> {
     let client = Client::new(&Kubeconfig::read(&lab.own_kubeconfig())?.config(None)?)?;
     let first = Host::find(&lab.root(&lab.cluster.members[0].name))?;
-    let config = first.map_or_else(|| lab.cluster_config(), |host| host.cluster.config);
+    let config = match first {
+        Some(host) => host.cluster.config,
+        // A node that the first release booted has no host state, and its configuration no newer field.
+        None => serde_json::from_value(serde_json::to_value(lab.cluster_config())?)?,
+    };
     let apply = async || {
         cluster::apply_manifests(&client, &config).await?;
         advertise::ports(&client, lab).await

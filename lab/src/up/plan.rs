@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use deploy::config::{Component, Config};
+use deploy::config::{ClusterConfig, Component};
 use deploy::node::{Binaries, release};
 use ipnet::Ipv4Net;
 
@@ -23,7 +23,12 @@ const HOST_DIRECTORIES: [&str; 8] =
     ["backups", "containerd", "images", "manifests", "releases", "store", "store-pki", "volumes"];
 
 /// Plans a new lab, on addresses that neither this machine nor another lab uses.
-pub(super) fn create(directory: &Path, name: &str, args: &UpArgs, config: Option<&Config>) -> Result<Lab> {
+pub(super) fn create(
+    directory: &Path,
+    name: &str,
+    args: &UpArgs,
+    config: Option<&ClusterConfig>,
+) -> Result<Lab> {
     ensure!(
         !HOST_DIRECTORIES
             .map(|name| Path::new("/var/lib/windlass").join(name))
@@ -70,7 +75,7 @@ pub(super) fn create(directory: &Path, name: &str, args: &UpArgs, config: Option
 }
 
 /// Applies the flags that a lab takes at any time, except those that `reconfigure` rolls out.
-pub(super) fn update(lab: &mut Lab, args: &UpArgs, config: Option<&Config>) -> Result<()> {
+pub(super) fn update(lab: &mut Lab, args: &UpArgs, config: Option<&ClusterConfig>) -> Result<()> {
     config.into_iter().try_for_each(|config| lab.ip_families.check_ranges(config))?;
     if args.workers.is_some_and(|wanted| usize::from(wanted) > lab.fixed_workers()) {
         let options = LabOptions {
@@ -104,7 +109,7 @@ pub(super) fn update(lab: &mut Lab, args: &UpArgs, config: Option<&Config>) -> R
 }
 
 /// Describes each flag that the updated lab does not follow.
-pub(super) fn unapplied(lab: &Lab, args: &UpArgs, config: Option<&Config>) -> Result<Vec<String>> {
+pub(super) fn unapplied(lab: &Lab, args: &UpArgs, config: Option<&ClusterConfig>) -> Result<Vec<String>> {
     let fixed = "it is fixed when a lab is created; another --name creates a second lab";
     let unmanaged = "the lab was created with --empty or --partial";
     let is_unmanaged = !lab.has_whole_cluster();
@@ -157,7 +162,7 @@ fn differs<T: PartialEq>(given: Option<T>, actual: T) -> bool {
 }
 
 /// Returns the lab's autoscaler settings, with what the flags change.
-fn autoscaling(lab: &Lab, args: &UpArgs, config: Option<&Config>) -> Result<Option<Autoscaling>> {
+fn autoscaling(lab: &Lab, args: &UpArgs, config: Option<&ClusterConfig>) -> Result<Option<Autoscaling>> {
     let Some(max_workers) = args.max_workers.or(lab.autoscaling.map(|known| known.max_workers)) else {
         ensure!(args.scale_down_after.is_none(), "--scale-down-after needs --max-workers");
         return Ok(None);
@@ -168,7 +173,7 @@ fn autoscaling(lab: &Lab, args: &UpArgs, config: Option<&Config>) -> Result<Opti
         "with {min} fixed workers, --max-workers goes from {min} to {max}"
     );
     ensure!(lab.has_whole_cluster(), "a lab made with --empty or --partial has no autoscaler");
-    let names_provider = |config: &Config| {
+    let names_provider = |config: &ClusterConfig| {
         config.cloud_provider.is_some()
             || Component::ALL.into_iter().any(|one| config.extra_flag(one, "cloud-provider").is_some())
     };

@@ -1,7 +1,7 @@
 //! Applies what `lab up` changes in the configuration of a running cluster.
 
 use anyhow::{Context, Result};
-use deploy::config::{BuiltIn, Component, Config};
+use deploy::config::{BuiltIn, ClusterConfig, Component};
 use deploy::files;
 use deploy::node::Host;
 use deploy::progress::Progress;
@@ -16,7 +16,7 @@ const PENDING: &str = "/var/lib/windlass/lab-pending-config.yaml";
 /// Rolls out `config` and the flags. The lab's state records them only after the nodes have accepted them.
 pub(super) fn run(
     lab: &mut Lab,
-    config: Option<Config>,
+    config: Option<ClusterConfig>,
     args: &UpArgs,
     progress: &mut Progress,
 ) -> Result<()> {
@@ -33,8 +33,9 @@ pub(super) fn run(
     let host = Host::find(&lab.root(name))?.with_context(|| {
         format!("{name} must reboot first: run `{}`, then this again", lab.suggest("stop"))
     })?;
-    let wanted = change(lab, &host.cluster.config, config, args.node_monitor_grace_period);
-    if wanted != host.cluster.config || pending.exists() {
+    let running = host.config();
+    let wanted = change(lab, &running, config, args.node_monitor_grace_period);
+    if wanted != running || pending.exists() {
         progress.show("Applying the configuration");
         files::write_secret(&pending, wanted.to_yaml()?)?;
         let command = format!("config apply --all --timeout={} {PENDING}", args.timeout);
@@ -45,7 +46,12 @@ pub(super) fn run(
 }
 
 /// Returns the cluster's new configuration. Without a `file`, changes made by `wladm config apply` stay.
-fn change(lab: &mut Lab, running: &Config, file: Option<Config>, grace_seconds: Option<u32>) -> Config {
+fn change(
+    lab: &mut Lab,
+    running: &ClusterConfig,
+    file: Option<ClusterConfig>,
+    grace_seconds: Option<u32>,
+) -> ClusterConfig {
     let mut wanted = running.clone();
     if let Some(seconds) = grace_seconds {
         lab.cluster.node_grace_seconds = seconds;
@@ -64,7 +70,7 @@ fn change(lab: &mut Lab, running: &Config, file: Option<Config>, grace_seconds: 
     wanted
 }
 
-pub(super) fn sets_grace_period(config: &Config) -> bool {
+pub(super) fn sets_grace_period(config: &ClusterConfig) -> bool {
     config.extra_flag(Component::ControllerManager, GRACE_FLAG).is_some()
 }
 
@@ -77,7 +83,8 @@ mod tests {
         let mut lab = Lab::example();
         let running = lab.cluster_config();
         for (node_load_balancer, has_range) in [(None, true), (Some(true), false), (Some(false), false)] {
-            let file = Config { node_load_balancer, ..Config::default() };
+            let mut file = ClusterConfig::default();
+            file.node_load_balancer = node_load_balancer;
             assert_eq!(change(&mut lab, &running, Some(file), None).load_balancer_range.is_some(), has_range);
         }
     }
@@ -90,7 +97,7 @@ mod tests {
         assert_eq!(change(&mut lab, &running, None, Some(20)), running);
 
         lab.registry = "127.0.0.1:5001".parse().ok();
-        for (file, seconds) in [(None, Some(77)), (Some(Config::default()), None)] {
+        for (file, seconds) in [(None, Some(77)), (Some(ClusterConfig::default()), None)] {
             let wanted = change(&mut lab, &running, file.clone(), seconds);
             assert_eq!(wanted.registries.contains_key("by-hand.test"), file.is_none());
             assert_eq!(wanted.registries["localhost:5001"].mirrors, ["http://10.9.8.1:5001"]);
