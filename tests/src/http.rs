@@ -8,6 +8,11 @@ use anyhow::{Context, Result, ensure};
 
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 
+/// An IP address as the host of a URL or before a port: in brackets if it is IPv6.
+pub fn url_host(address: &str) -> String {
+    if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
+}
+
 /// Returns the body of a response with status 200. The error of any other is its status line.
 pub fn get(address: SocketAddr, host: &str, path: &str, timeout: Duration) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, timeout).context("cannot connect")?;

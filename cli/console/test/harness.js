@@ -59,12 +59,14 @@ export async function startConsole(flags) {
  */
 export async function isolate() {
   const server = new URL(await kubectl(['config', 'view', '--minify', '-o', 'jsonpath={.clusters[0].cluster.server}']));
+  // A URL has an IPv6 address in brackets.
+  const host = server.hostname.replace(/^\[|\]$/g, '');
   const path = process.env.WINDLASS_TEST_API_SOCKET;
   if (!path) {
     const directory = mkdtempSync(join(tmpdir(), 'console-'));
     process.on('exit', () => rmSync(directory, { recursive: true }));
     const env = { ...process.env, WINDLASS_TEST_API_SOCKET: join(directory, 'api') };
-    await once(relayTo({ host: server.hostname, port: Number(server.port), noDelay: true }).server.listen(env.WINDLASS_TEST_API_SOCKET), 'listening');
+    await once(relayTo({ host, port: Number(server.port), noDelay: true }).server.listen(env.WINDLASS_TEST_API_SOCKET), 'listening');
     const [code] = await once(spawn('unshare', ['--net', process.execPath, process.argv[1]], { env, stdio: 'inherit' }), 'exit');
     process.exit(code ?? 1);
   }
@@ -73,7 +75,7 @@ export async function isolate() {
     const { server: relay, setCut } = relayTo({ path });
     await once(relay.listen(0, '127.0.0.1'), 'listening');
     const { port } = /** @type {AddressInfo} */ (relay.address());
-    return { flags: ['--server', `https://127.0.0.1:${port}`, '--tls-server-name', server.hostname], setCut };
+    return { flags: ['--server', `https://127.0.0.1:${port}`, '--tls-server-name', host], setCut };
   };
   const [steady, relay] = await Promise.all([start(), start()]);
   serverFlags = steady.flags;

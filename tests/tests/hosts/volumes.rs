@@ -144,10 +144,10 @@ struct Registry {
 
 impl Registry {
     fn start(lab: &Lab) -> Result<Self> {
-        let address = lab.kubectl("get node worker2 -o jsonpath={.status.addresses[0].address}")?;
-        let (host, directory) = (format!("{address}:5443"), tempfile::tempdir()?);
+        // containerd 1.6 takes no IPv6 address in an image's name.
+        let (host, directory) = ("worker2:5443".to_owned(), tempfile::tempdir()?);
         let path = directory.path().display();
-        let identity = rcgen::generate_simple_self_signed([address])?;
+        let identity = rcgen::generate_simple_self_signed(["worker2".to_owned()])?;
         fs::write(format!("{path}/ca.crt"), identity.cert.pem())?;
         fs::write(format!("{path}/key"), identity.signing_key.serialize_pem())?;
         run(Command::new("htpasswd").args(["-Bbc", &format!("{path}/users"), "user", "pass"]))?;

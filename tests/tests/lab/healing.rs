@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, call, eventually, expect};
 
 const BUSYBOX: &str = "registry.k8s.io/e2e-test-images/busybox:1.37.0-1";
@@ -194,8 +195,10 @@ fn rollouts_and_drains_lose_no_request_and_a_broken_rollout_stops() -> Result<()
     on("expose deployment web --port=80 --type=LoadBalancer")?;
     on("rollout status deployment/web --timeout=180s")?;
     let address = eventually("a load balancer address that responds", || {
-        let address =
-            format!("{}:80", on("get service web -o jsonpath={.status.loadBalancer.ingress[0].ip}")?);
+        let address = format!(
+            "{}:80",
+            url_host(&on("get service web -o jsonpath={.status.loadBalancer.ingress[0].ip}")?)
+        );
         http_get(&address).map(|()| address)
     })?;
 

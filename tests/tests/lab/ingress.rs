@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, eventually, expect};
 
 /// Responds with `$NAME`, and at `/cgi-bin/client` with the forwarded address. On SIGTERM it closes its listener
@@ -92,7 +93,7 @@ impl Drop for Site {
 
 /// The body of a successful response from `address`.
 fn curl(address: &str, arguments: &str) -> Result<String> {
-    let common = format!("-fsS --noproxy * --max-time 60 --connect-to ::{address}: {arguments}");
+    let common = format!("-fsS --noproxy * --max-time 60 --connect-to ::{}: {arguments}", url_host(address));
     let output = Command::new("curl").args(common.split_whitespace()).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

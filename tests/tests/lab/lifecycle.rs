@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, eventually, expect};
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")].status"#;
@@ -158,7 +159,7 @@ mod disruptive {
         let namespace = Namespace::new("partition")?;
         namespace.create("client", "worker1", json!({"containers": [shell("c", "sleep 3600")]}))?;
         namespace.web()?;
-        let address = namespace.field("service/web", ".spec.clusterIP")?;
+        let address = url_host(&namespace.field("service/web", ".spec.clusterIP")?);
         namespace.lab.wladm("node cut worker2")?;
         let removed = namespace.wait("endpointslices", "..conditions.ready", "false");
         namespace.lab.wladm("node heal worker2")?;

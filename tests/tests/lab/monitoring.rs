@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 use windlass_tests::server::{ApiServer, Store};
 
@@ -98,9 +99,7 @@ impl Drop for Prometheus<'_> {
 }
 
 fn address(lab: &Lab, node: &str) -> Result<String> {
-    lab.kubectl(&format!(
-        "get node {node} -o jsonpath={{.status.addresses[?(@.type==\"InternalIP\")].address}}"
-    ))
+    Ok(url_host(&lab.kubectl(&format!("get node {node} -o jsonpath={{.status.addresses[0].address}}"))?))
 }
 
 /// Writes the files of docs/operate/monitoring.md. The shared lab has the store and the proxy on loopback only.

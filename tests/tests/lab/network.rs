@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, eventually};
 
 /// The body of `GET /`.
@@ -55,7 +56,7 @@ fn the_application_responds_on_every_address() -> Result<()> {
 
     let pods = lab.get("-n network pods -l app=web")?;
     for pod in pods["items"].as_array().context("no pods")? {
-        let address = text(&pod["status"]["podIP"]);
+        let address = url_host(&text(&pod["status"]["podIP"]));
         let body = lab.wladm(&format!("exec cp1 -- timeout 120 busybox wget -qO- http://{address}:8080/"))?;
         ensure!(body.contains(&text(&pod["metadata"]["name"])), "{address} responded {body:?}");
     }
@@ -66,7 +67,7 @@ fn the_application_responds_on_every_address() -> Result<()> {
         ensure!(service["status"]["loadBalancer"]["ingress"][0]["ip"].is_string(), "none yet");
         Ok(service)
     })?;
-    let cluster_ip = text(&service["spec"]["clusterIP"]);
+    let cluster_ip = url_host(&text(&service["spec"]["clusterIP"]));
     all_pods_respond("the cluster IP", || inside(&format!("http://{cluster_ip}/")))?;
     for name in ["web", "web.network", "web.network.svc.cluster.local"] {
         all_pods_respond(name, || inside(&format!("http://{name}/")))?;
@@ -76,10 +77,10 @@ fn the_application_responds_on_every_address() -> Result<()> {
         let addresses = node["status"]["addresses"].as_array().context("a node without addresses")?;
         let address =
             addresses.iter().find(|address| address["type"] == "InternalIP").context("no InternalIP")?;
-        let address = format!("{}:{port}", text(&address["address"]));
+        let address = format!("{}:{port}", url_host(&text(&address["address"])));
         all_pods_respond(&address, || http(&address))?;
     }
-    let balanced = format!("{}:80", text(&service["status"]["loadBalancer"]["ingress"][0]["ip"]));
+    let balanced = format!("{}:80", url_host(&text(&service["status"]["loadBalancer"]["ingress"][0]["ip"])));
     all_pods_respond("the load balancer", || http(&balanced))?;
     lab.kubectl("delete namespace network --wait=false")?;
     Ok(())

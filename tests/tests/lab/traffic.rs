@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, eventually, expect};
 
 /// The servers' port. No other test may use it, because one server listens on a node's host network.
@@ -50,7 +51,7 @@ impl Namespace {
         web["spec"]["nodeName"] = json!(node);
         web["spec"]["hostNetwork"] = json!(host_network);
         self.apply(web)?;
-        let address = self.field("pod/web", ".status.podIP")?;
+        let address = url_host(&self.field("pod/web", ".status.podIP")?);
         let call =
             format!("(timeout ${{WAIT:-3}} wget -qO- http://{address}:{PORT} || echo blocked) 2>/dev/null");
         eventually("the server listens", || expect(&self.shell("web", &call)?, "hello"))?;
@@ -114,7 +115,7 @@ fn an_egress_policy_covers_the_own_node_and_can_allow_dns() -> Result<()> {
     let namespace = Namespace::new("policy-own-node")?;
     let call = namespace.server("worker1", true)?;
     namespace.close(&call)?;
-    let lookup = "timeout 3 nslookup -type=a kubernetes.default.svc.cluster.local >/dev/null && echo found || echo blocked";
+    let lookup = "timeout 3 nslookup -type=srv _https._tcp.kubernetes.default.svc.cluster.local >/dev/null && echo found || echo blocked";
     expect(&namespace.shell("client", lookup)?, "blocked")?;
     namespace.apply(DENY_EGRESS.replace(
         "[Egress]",
@@ -128,7 +129,7 @@ fn an_egress_policy_covers_the_own_node_and_can_allow_dns() -> Result<()> {
 #[test]
 fn a_udp_sender_reaches_the_next_pod_behind_a_host_port() -> Result<()> {
     let namespace = Namespace::new("udp-hostport")?;
-    let node = namespace.field("node/worker1", ".status.addresses[?(@.type==\"InternalIP\")].address")?;
+    let node = url_host(&namespace.field("node/worker1", ".status.addresses[0].address")?);
     // syslogd sends everything from one socket.
     namespace.apply(pod(
         "sender",
@@ -141,8 +142,9 @@ fn a_udp_sender_reaches_the_next_pod_behind_a_host_port() -> Result<()> {
     for which in ["the first pod receives", "its replacement receives"] {
         namespace.kubectl("delete pod sink --ignore-not-found")?;
         namespace.apply(&sink)?;
-        // The third column counts datagrams to closed ports.
-        eventually(which, || namespace.shell("sink", "grep -E '^Udp: [0-9]+ [1-9]' /proc/net/snmp"))?;
+        // Both count datagrams to closed ports.
+        let received = "grep -E '^(Udp: [0-9]+|Udp6NoPorts)[[:space:]]+[1-9]' /proc/net/snmp /proc/net/snmp6";
+        eventually(which, || namespace.shell("sink", received))?;
     }
     Ok(())
 }
@@ -150,15 +152,19 @@ fn a_udp_sender_reaches_the_next_pod_behind_a_host_port() -> Result<()> {
 #[test]
 fn what_a_service_cannot_have_is_an_event() -> Result<()> {
     let namespace = Namespace::new("service-fields")?;
+    let is_ipv6 = namespace.field("node/cp1", ".status.addresses[0].address")?.contains(':');
+    let (of_other_family, mismatch) =
+        if is_ipv6 { ("192.0.2.1", "is not an IPv6 address") } else { ("fd00::1", "is not an IPv4 address") };
     namespace.apply(
         "{apiVersion: v1, kind: Service, metadata: {name: web, annotations: {service.kubernetes.io/topology-mode: Auto}}, \
-         spec: {type: LoadBalancer, loadBalancerIP: 'fd00::1', trafficDistribution: PreferSameZone, \
-         selector: {role: web}, ports: [{port: 80}]}}",
+         spec: {type: LoadBalancer, loadBalancerIP: 'ADDRESS', trafficDistribution: PreferSameZone, \
+         selector: {role: web}, ports: [{port: 80}]}}"
+            .replace("ADDRESS", of_other_family),
     )?;
     for (reason, expected) in [
         ("FieldIgnored", "spec.trafficDistribution"),
         ("TopologyAwareHintsDisabled", "no zone hints"),
-        ("SyncLoadBalancerFailed", "is not an IPv4 address"),
+        ("SyncLoadBalancerFailed", mismatch),
     ] {
         let message =
             namespace.field(&format!("events --field-selector reason={reason}"), ".items[*].message")?;

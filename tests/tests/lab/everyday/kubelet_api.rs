@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, eventually};
 use windlass_tests::namespace::{BUSYBOX, Namespace};
 
@@ -30,7 +31,7 @@ fn check_summary(summary: &Value, namespace: &str, has_psi: bool) -> Result<()> 
 /// `nodes/proxy`, which allows most paths, does not allow a checkpoint.
 fn check_checkpoint_authorization(ns: &Namespace) -> Result<()> {
     let namespace = &ns.name;
-    let address = ns.kubectl("get pod p -o jsonpath={.status.hostIP}")?;
+    let address = url_host(&ns.kubectl("get pod p -o jsonpath={.status.hostIP}")?);
     for (account, expected) in
         [("proxy", "subresource(s)=[checkpoint]"), ("checkpoint", "cannot parse value of timeout")]
     {

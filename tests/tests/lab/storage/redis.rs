@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use windlass_tests::http::url_host;
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 
 use windlass_tests::namespace::Namespace;
@@ -33,7 +34,7 @@ impl<'a> Redis<'a> {
         ns.kubectl("set selector service outside app=redis")?;
         let port = ns.kubectl("get service outside -o jsonpath={.spec.ports[0].nodePort}")?;
         let host = ns.kubectl("get node cp1 -o jsonpath={.status.addresses[0].address}")?;
-        let address: SocketAddr = format!("{host}:{port}").parse()?;
+        let address: SocketAddr = format!("{}:{port}", url_host(&host)).parse()?;
         let acknowledged = Arc::downgrade(&redis.acknowledged);
         std::thread::spawn(move || {
             for number in 0.. {
