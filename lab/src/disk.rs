@@ -98,7 +98,8 @@ pub(crate) fn write_client_files(lab: &Lab, machine: &Machine) -> Result<()> {
         files::write_secret(&directory.join(name), files::read(&lab.directory.join("provider").join(name))?)?;
     }
     let address = lab.provider_address();
-    let config =
-        format!("address: {address}\ncacert: ca.crt\ncert: client.crt\nkey: client.key\ngrpc_timeout: 30s\n");
+    let config = format!(
+        "address: '{address}'\ncacert: ca.crt\ncert: client.crt\nkey: client.key\ngrpc_timeout: 30s\n"
+    );
     files::write_public(&directory.join("cloud.yaml"), config).map(drop)
 }
