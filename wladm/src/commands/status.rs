@@ -145,7 +145,12 @@ fn show_host(host: &Host, member: &Member) {
 }
 
 fn show_cluster(member: &Member, view: &ClusterView) {
-    println!("\n{:<24}{:<18}{:<14}STORE", "CONTROL PLANE", "ADDRESS", "API SERVER");
+    // An IPv6 address has up to 39 characters.
+    let members = view.record.store_members().map(|machine| machine.address.to_string().len());
+    let longest = members.chain(view.nodes.values().map(|node| node.address.len())).max().unwrap_or_default();
+    let width = longest.clamp(16, 39) + 2;
+
+    println!("\n{:<24}{:<width$}{:<14}STORE", "CONTROL PLANE", "ADDRESS", "API SERVER");
     for (machine, plane) in view.record.store_members().zip(&view.control_planes) {
         let api = if plane.is_witness {
             "(witness)"
@@ -155,16 +160,16 @@ fn show_cluster(member: &Member, view: &ClusterView) {
             "not ready"
         };
         let store = store_role(member, plane).unwrap_or("-");
-        println!("{:<24}{:<18}{api:<14}{store}", machine.name, machine.address.to_string());
+        println!("{:<24}{:<width$}{api:<14}{store}", machine.name, machine.address.to_string());
     }
     if view.error.is_none() {
-        println!("\n{:<24}{:<18}STATUS", "NODE", "ADDRESS");
+        println!("\n{:<24}{:<width$}STATUS", "NODE", "ADDRESS");
     }
     for (name, node) in &view.nodes {
         let mut status = vec![if node.is_ready { "Ready" } else { "NotReady" }];
         status.extend(node.problems.iter().map(|problem| problem.reason.as_str()));
         status.extend(node.failing.keys().map(|check| check.condition()));
-        println!("{name:<24}{:<18}{}", node.address, status.join(","));
+        println!("{name:<24}{:<width$}{}", node.address, status.join(","));
     }
 }
 
