@@ -19,6 +19,7 @@ fn a_cluster_recovers_from_new_addresses_and_an_exceeded_quota() -> Result<()> {
     lab.wladm_on("worker1", &join_command(lab, "cp1", "")?)?;
 
     a_worker_moves_once_that_is_allowed(lab)?;
+    a_link_that_is_down_is_not_replaced_by_another(lab)?;
     the_only_control_plane_moves(lab)?;
     an_exceeded_quota_is_cleared_or_raised(lab, directory.path())?;
     an_archive_without_the_hosts_node_is_restored(lab)?;
@@ -43,6 +44,23 @@ fn a_worker_moves_once_that_is_allowed(lab: &Lab) -> Result<()> {
         );
         reach_kubelet(lab, "worker1")
     })
+}
+
+/// As when a VPN stops, and the host keeps its way to the internet.
+fn a_link_that_is_down_is_not_replaced_by_another(lab: &Lab) -> Result<()> {
+    let ip = |arguments: &str| lab.wladm(&format!("exec cp1 -- ip {arguments}"));
+    ip("link add lan0 up type bridge")?;
+    ip("address add 198.51.100.11/24 dev lan0")?;
+    ip(&format!("address del {NETWORK}.11/24 dev eth0"))?;
+    ip("route replace default via 198.51.100.1")?;
+
+    for command in ["address change", "init"] {
+        rejected(lab.wladm_on("cp1", command), &["bring the interface eth0 back", "--address IP"])?;
+    }
+
+    ip("link delete lan0")?;
+    ip(&format!("address add {NETWORK}.11/24 dev eth0"))?;
+    ip(&format!("route replace default via {NETWORK}.1")).map(drop)
 }
 
 fn the_only_control_plane_moves(lab: &Lab) -> Result<()> {

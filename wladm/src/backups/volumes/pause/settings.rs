@@ -87,6 +87,19 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn the_config_map_is_read_only_while_the_field_is_unset() {
+        // Nothing listens there, so a read fails.
+        let config = client::Config { server: "http://127.0.0.1:1".to_owned(), ..client::Config::default() };
+        let client = Client::new(&config).unwrap();
+        let error = async |field| ensure_enabled(&client, field).await.err().map(|error| error.to_string());
+
+        assert_eq!(error(Some(true)).await, None);
+        assert_eq!(error(Some(false)).await.unwrap(), OFF);
+        assert!(error(None).await.unwrap().starts_with("cannot read the ConfigMap"));
+        assert!(is_off(&client, Some(false)).await && !is_off(&client, Some(true)).await);
+    }
+
     #[test]
     fn a_claim_asks_for_a_stop_with_one_value() {
         let asks = |value: Value| wants_stop(&json!({"metadata": {"annotations": {METHOD: value}}})).ok();
