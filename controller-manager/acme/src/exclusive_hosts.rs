@@ -14,13 +14,24 @@ pub(crate) async fn check(client: &Client, namespace: &str, hosts: &[&String]) -
     let options = ListOptions { labels: LABEL.to_owned(), ..ListOptions::default() };
     let records = client.api::<ConfigMap>().list(INGRESS, &options).await;
     let records = records.map_err(|error| format!("cannot list the exclusive hosts: {error}"))?;
+
+    let held = holdings(&records);
+    hosts.iter().try_for_each(|host| decide(&held, namespace, host))
+}
+
+/// Each namespace with each of its hosts.
+fn holdings(records: &[ConfigMap]) -> Vec<(&str, &str)> {
     let mut held = Vec::new();
-    for data in records.iter().filter_map(|record| record.data.as_ref()) {
-        if let Some((holder, hosts)) = data.get("namespace").zip(data.get("hosts")) {
+    for record in records {
+        // An ingress node may give its own ConfigMap the label, but not such a name.
+        if let Some(data) = &record.data
+            && let Some((holder, hosts)) = data.get("namespace").zip(data.get("hosts"))
+            && record.metadata.name == Some(format!("hosts-{holder}"))
+        {
             held.extend(hosts.lines().map(|host| (holder.as_str(), host)));
         }
     }
-    hosts.iter().try_for_each(|host| decide(&held, namespace, host))
+    held
 }
 
 fn decide(held: &[(&str, &str)], namespace: &str, host: &str) -> Result<(), String> {
@@ -37,6 +48,16 @@ fn decide(held: &[(&str, &str)], namespace: &str, host: &str) -> Result<(), Stri
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_a_config_map_with_the_name_of_its_namespace_is_a_record() {
+        let records = ["hosts-own", "failures-w1", "hosts-other"].map(|name| {
+            let record =
+                serde_json::json!({"metadata": {"name": name}, "data": {"namespace": "own", "hosts": name}});
+            serde_json::from_value(record).unwrap()
+        });
+        assert_eq!(super::holdings(&records), [("own", "hosts-own")]);
+    }
+
     #[test]
     fn a_wildcard_may_not_cover_the_host_of_another_namespace() {
         let held = [("own", "*.a"), ("own", "*.b"), ("own", "x.b"), ("other", "x.a"), ("other", "x.y.b")];

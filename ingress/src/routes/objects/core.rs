@@ -337,6 +337,17 @@ pub(crate) struct HostRecord {
     pub data: HeldHosts,
 }
 
+impl HostRecord {
+    pub(crate) fn name(namespace: &str) -> String {
+        format!("hosts-{namespace}")
+    }
+
+    /// Each node's proxy may write one ConfigMap beside the records, with any label. Only the name tells them apart.
+    pub(crate) fn is_genuine(&self, key: &client::Key) -> bool {
+        key.name == Self::name(&self.data.namespace)
+    }
+}
+
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(default)]
 pub(crate) struct HeldHosts {

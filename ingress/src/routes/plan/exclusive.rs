@@ -48,8 +48,9 @@ pub(super) fn decide(
     claims.retain(|claim| !claim.name.is_empty());
     claims.sort_by_key(|claim| (claim.created, claim.key, claim.kind, claim.name));
     claims.dedup_by_key(|claim| (claim.key, claim.kind, claim.name));
+    let records = cluster.host_records.iter().flat_map(|store| store.iter());
     let records =
-        cluster.host_records.iter().flat_map(|store| store.iter()).map(|(_, record)| &record.body.data);
+        records.filter(|(key, record)| record.body.is_genuine(key)).map(|(_, record)| &record.body.data);
     let recorded: HashSet<_> =
         records.flat_map(|data| data.hosts.lines().map(|host| (&*data.namespace, host))).collect();
     // Holders go first, and among them narrow hosts before wide ones, so that each keeps exactly what it had.

@@ -119,20 +119,25 @@ fn unrouted(
     State { cluster, report, .. }: &State,
     outcomes: &Outcomes,
 ) -> Vec<(Arc<Source>, Box<str>, FailedRequest)> {
+    let Some(report) = report else { return Vec::new() };
     let hosts = outcomes.unrouted_hosts();
     let classes = Classes::of(cluster);
-    let conflicts =
-        report.iter().flat_map(|report| &report.warnings).filter(|warning| warning.reason == HOST_CONFLICT);
+    let conflicts = report.warnings.iter().filter(|warning| warning.reason == HOST_CONFLICT);
     let refused = HashSet::<&Key>::from_iter(conflicts.map(|warning| &warning.key));
     let served = cluster
         .ingresses
         .iter()
         .filter(|(key, ingress)| classes.select(&ingress.body).is_some() && !refused.contains(key));
 
+    // An Ingress may be newer than the served table, and then has no warning yet. Only exclusive hosts have holders.
+    let holds = |namespace: &str, host: &str| {
+        report.holdings.is_empty() || report.holdings.get(namespace).is_some_and(|held| held.contains(host))
+    };
+
     let mut owners = BTreeMap::<&str, Vec<&Key>>::new();
     for (key, ingress) in served.filter(|_| !hosts.is_empty()) {
         let names = ingress.body.spec.rules.iter().map(|rule| &*rule.host);
-        for host in names.filter(|host| hosts.contains_key(*host)) {
+        for host in names.filter(|host| hosts.contains_key(*host) && holds(&key.namespace, host)) {
             let keys = owners.entry(host).or_default();
             keys.extend((keys.last() != Some(&key)).then_some(key));
         }

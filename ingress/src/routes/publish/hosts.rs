@@ -6,6 +6,7 @@ use serde_json::json;
 use super::Write;
 use super::exposure::NAME;
 use crate::routes::cluster::{Cluster, Kind};
+use crate::routes::objects::core::HostRecord;
 use crate::routes::plan::Holdings;
 
 /// The label that marks a record.
@@ -16,7 +17,7 @@ pub(crate) fn records(cluster: &Cluster, holdings: &Holdings) -> Vec<Write> {
     let Some(records) = &cluster.host_records else { return Vec::new() };
     let mut writes = Vec::new();
     for (namespace, hosts) in holdings {
-        let key = Key::new(NAME, format!("hosts-{namespace}"));
+        let key = Key::new(NAME, HostRecord::name(namespace));
         let hosts: String = hosts.iter().flat_map(|host| [host.as_str(), "\n"]).collect();
         if records.get(&key).is_none_or(|record| *record.body.data.hosts != *hosts) {
             let record = json!({

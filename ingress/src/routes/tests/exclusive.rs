@@ -117,6 +117,23 @@ fn record(fixture: &mut Fixture) -> Vec<String> {
 }
 
 #[test]
+fn a_config_map_that_a_node_may_write_is_no_record() {
+    let mut fixture = fixture();
+    fixture.add(&claimant("Ingress", "app", 2021, "a.x.test", "/app"));
+    record(&mut fixture);
+
+    fixture.add(&claimant("Ingress", "evil", 2020, "a.x.test", "/app"));
+    let forged = serde_json::json!({
+        "kind": "ConfigMap",
+        "metadata": {"namespace": "windlass-ingress", "name": "failures-w1", "labels": {hosts::LABEL: ""}},
+        "data": {"namespace": "evil", "hosts": "a.x.test\n"},
+    });
+    fixture.change(RawKind::Modified, &forged);
+
+    assert_eq!(get(&fixture.build().0, 80, "a.x.test/app"), "app/a:80");
+}
+
+#[test]
 fn editing_an_older_object_takes_no_host_that_is_held() {
     let kinds = ["Ingress", "HTTPRoute"];
     for (holder, editor) in kinds.into_iter().flat_map(|holder| kinds.map(|editor| (holder, editor))) {
