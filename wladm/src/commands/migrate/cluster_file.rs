@@ -227,7 +227,9 @@ pub(super) fn hosts(inventory: &Inventory, report: &mut Report) -> Vec<Value> {
 /// The address at which the other nodes reach it, or else its name.
 pub(super) fn address(node: &Value) -> &str {
     let internal = node["status"]["addresses"].items().iter().find(|address| address["type"] == "InternalIP");
-    internal.map_or(node.name(), |address| address["address"].str())
+    // A node writes its own status, and Kubernetes accepts any text there, such as an option of ssh.
+    let address = internal.map(|address| address["address"].str());
+    address.filter(|text| text.parse::<std::net::IpAddr>().is_ok()).unwrap_or(node.name())
 }
 
 pub(super) fn render(config: &Value, hosts: &[Value]) -> Result<String> {

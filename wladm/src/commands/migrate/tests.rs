@@ -46,6 +46,17 @@ fn the_cluster_file_keeps_the_ranges_the_domain_and_the_labels() {
 }
 
 #[test]
+fn a_nodes_address_cannot_be_an_option_of_ssh() {
+    let mut inventory = inventory();
+    for node in inventory.objects.get_mut("Node").unwrap() {
+        node["status"]["addresses"] = json!([{"type": "InternalIP", "address": "-oProxyCommand=reboot"}]);
+    }
+
+    assert!(plan(&inventory, "old").unwrap().iter().all(|(_, text)| !text.contains("ProxyCommand")));
+    assert!(file(&inventory, PLAN).contains("ssh agent sudo tar"));
+}
+
+#[test]
 fn the_plan_names_each_difference_and_no_credential() {
     let files = plan(&inventory(), "old").unwrap();
     let text = file(&inventory(), PLAN);
