@@ -1,6 +1,6 @@
 //! A pod that exists, or one that a controller would create from its template.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use client::{Client, Key, ListOptions, Object, Target, WriteOptions};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -9,6 +9,10 @@ use serde_json::{Value, json};
 
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction::is_healthy;
+
+const DRY_RUN_NAME: &str = "windlass-dry-run";
+/// How the rejections of the ResourceQuota plugin begin, also upstream.
+const QUOTA_REASONS: [&str; 3] = ["exceeded quota: ", "failed quota: ", "status unknown for quota: "];
 
 #[derive(Clone)]
 pub(super) struct Workload {
@@ -28,6 +32,13 @@ pub(super) enum Activity {
     Running,
     /// A CronJob between two runs must fit beside the running pods.
     Periodic,
+}
+
+/// What a workload's own namespace says to its pods.
+pub(super) enum Admission {
+    Admitted,
+    /// Has the API server's message.
+    Rejected(String),
 }
 
 impl Workload {
@@ -63,7 +74,9 @@ impl Workload {
         let spec = controller.pointer("/spec/jobTemplate/spec").unwrap_or(&controller["spec"]);
         let mut template = spec["template"].clone();
         template["metadata"]["namespace"] = metadata["namespace"].clone();
-        template["metadata"]["name"] = "windlass-dry-run".into();
+        template["metadata"]["name"] = DRY_RUN_NAME.into();
+        // With a UID, it would pass for a pod that has been admitted.
+        template["metadata"]["uid"] = Value::Null;
 
         let is_periodic = kind == "CronJob" && items(&controller["status"]["active"]).next().is_none();
         let activity = if is_periodic { Activity::Periodic } else { Activity::Idle };
@@ -86,16 +99,25 @@ impl Workload {
     }
 
     /// Gives a template what admission would add to its pods, such as default requests, sidecars and pull secrets.
-    pub(super) async fn admit(&mut self, client: &Client) -> Result<()> {
+    pub(super) async fn admit(&mut self, client: &Client) -> Result<Admission> {
         if !self.pod.uid().is_empty() {
-            return Ok(());
+            return Ok(Admission::Admitted);
         }
 
         let target = Target::of::<Pod>().in_namespace(self.pod.namespace());
         let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
-        if let Ok(admitted) = client.create(&target, serde_json::to_vec(&self.pod)?.into(), &options).await {
-            self.pod = client::decode(&admitted)?;
-            return Ok(());
+        match client.create(&target, serde_json::to_vec(&self.pod)?.into(), &options).await {
+            Ok(admitted) => {
+                self.pod = client::decode(&admitted)?;
+                return Ok(Admission::Admitted);
+            }
+            Err(error) if is_over_quota(&error) => {}
+            Err(error) if matches!(error.code(), Some(400 | 403 | 422)) => {
+                return Ok(Admission::Rejected(error.to_string()));
+            }
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot try the template of {}", self.name));
+            }
         }
 
         // A full quota rejects the dry run, and is no reason against any node.
@@ -109,8 +131,17 @@ impl Workload {
                 .await?
                 .and_then(|account| account.image_pull_secrets);
         }
-        Ok(())
+        Ok(Admission::Admitted)
     }
+}
+
+/// Whether only a quota rejects the dry run. That plugin is the last, so all others have admitted the pod.
+fn is_over_quota(error: &client::Error) -> bool {
+    let client::Error::Api(status) = error else { return false };
+    // Only at the start: other plugins quote the pod's own text.
+    let prefix = format!("pods {DRY_RUN_NAME:?} is forbidden: ");
+    let reason = status.message.as_deref().and_then(|message| message.strip_prefix(&prefix));
+    reason.is_some_and(|reason| QUOTA_REASONS.iter().any(|start| reason.starts_with(start)))
 }
 
 /// The UID of the pod's controller.
@@ -228,4 +259,34 @@ pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quotas_rejection_leaves_a_template_admitted() {
+        for (reason, expected) in [
+            ("exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1", true),
+            (r#"violates PodSecurity "baseline:latest": host namespaces (hostNetwork=true)"#, false),
+            (
+                r#"violates PodSecurity "baseline:latest": forbidden AppArmor profile ("exceeded quota: ")"#,
+                false,
+            ),
+        ] {
+            let status =
+                json!({"code": 403, "message": format!("pods {DRY_RUN_NAME:?} is forbidden: {reason}")});
+            let error = client::Error::Api(api::decode::from_value(&status).unwrap());
+            assert_eq!(is_over_quota(&error), expected, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_template_cannot_pass_for_an_admitted_pod() {
+        let template = json!({"metadata": {"uid": "forged"}, "spec": {"containers": []}});
+        let deployment = json!({"metadata": {"namespace": "a", "name": "b"}, "spec": {"template": template}});
+
+        assert_eq!(Workload::of_controller("Deployment", &deployment, &[]).unwrap()[0].pod.uid(), "");
+    }
 }

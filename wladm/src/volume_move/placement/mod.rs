@@ -17,10 +17,11 @@ pub(super) use self::rehearsal::Rehearsal;
 use self::stand_in::{StandIn, Verdict};
 pub(super) use self::trials::Trials;
 use super::inventory::{Inventory, is_accessible, uses};
-use super::workload::{Activity, Workload};
+use super::workload::{Activity, Admission, Workload};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster;
 use crate::cluster::eviction::labels;
+use crate::health::backups::printable;
 
 const MAX_REASONS: usize = 10;
 
@@ -68,15 +69,24 @@ pub(super) async fn target(
     to: Option<&str>,
     accept: impl AsyncFn(&str) -> Result<()>,
 ) -> Result<String> {
-    let mut workloads = inventory.workloads(volumes);
-    for workload in &mut workloads {
-        workload.admit(client).await?;
+    let mut workloads = Vec::new();
+    for mut workload in inventory.workloads(volumes) {
+        // A stand-in runs in kube-system, and must have nothing that the workload's own namespace forbids.
+        if let Admission::Rejected(why) = workload.admit(client).await? {
+            eprintln!(
+                "Warning: {} can have no pods, so it does not choose the node: {}",
+                workload.name,
+                printable(&why)
+            );
+            continue;
+        }
         ensure!(
             to.is_some() || workload.spec().resource_claims.as_ref().is_none_or(Vec::is_empty),
             "{} has resource claims: choose a node with `wladm volume move {} --to NODE`",
             workload.name,
             volumes[0].label()
         );
+        workloads.push(workload);
     }
     if workloads.is_empty() && to.is_none() {
         let pod = Pod { spec: Some(PodSpec::default()), ..Pod::default() };
