@@ -1,11 +1,14 @@
 //! The revoked client certificates, in the Secret that API servers watch with `--client-revocation-list`.
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, Key};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use client::{Client, Key, Target, WriteOptions};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
+use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::NAMESPACE;
 use super::record::{Data, read_secret, update_secret};
@@ -15,6 +18,10 @@ use crate::pki::keys::digest;
 /// The name of the Secret.
 pub(crate) const NAME: &str = "windlass-revocations";
 const FORMAT: Format = Format { name: "revocation", version: 1 };
+/// The key in a review's `extra` for the client certificate.
+const REVIEWED_CERTIFICATE: &str = "windlass.dev/client-certificate";
+/// How the reason of a review begins if the revocation list denied it, and not an authorizer.
+const REVOKED: &str = "a certificate of this user is revoked";
 /// Keeps the list within the size limit of a Secret.
 const MAX_ENTRIES: usize = 3_000;
 
@@ -34,6 +41,23 @@ pub(crate) struct Revocation {
 /// Reads all entries, each on its own, so that a damaged one hides no other.
 pub(crate) async fn list(client: &Client) -> Result<Vec<Result<Revocation>>> {
     Ok(read_secret(client, NAME).await?.iter().map(|(key, value)| decode(key, value)).collect())
+}
+
+/// Whether the API server would reject the DER `certificate` of `user` as revoked. The kubelet asks in the same way.
+pub(crate) async fn is_revoked(client: &Client, user: &str, certificate: &[u8]) -> Result<bool> {
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
+        "spec": {
+            "user": user,
+            "extra": {REVIEWED_CERTIFICATE: [BASE64_STANDARD.encode(certificate)]},
+            "nonResourceAttributes": {"verb": "get", "path": "/healthz"},
+        },
+    });
+
+    let target = Target::of::<SubjectAccessReview>();
+    let response = client.create(&target, review.to_string().into(), &WriteOptions::default()).await?;
+    let response: Value = serde_json::from_slice(&response)?;
+    Ok(response["status"]["reason"].as_str().is_some_and(|reason| reason.starts_with(REVOKED)))
 }
 
 /// The list's resourceVersion.

@@ -38,6 +38,7 @@ use super::socket::Socket;
 use super::volume::Volume;
 use super::wire::{read_line, write_line};
 use crate::backups::annotations::annotate;
+use crate::cluster::revocations::{self, Revocation};
 use crate::config::BackupConfig;
 use crate::health::backups::printable;
 use crate::machine::LOCAL_API;
@@ -155,7 +156,9 @@ impl Transfers {
         let own = &self.host.machine;
         let invitation = format!("{}/{:032x}", own.name, rand::random::<u128>());
         annotate(&self.client, node, annotation, Some(invitation.clone())).await?;
-        let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation)).await;
+        let user = Revocation::node(node).user;
+        let is_revoked = async |leaf: &[u8]| revocations::is_revoked(&self.client, &user, leaf).await;
+        let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation, is_revoked)).await;
         annotate(&self.client, node, annotation, None).await?;
         accepted.map_err(|_| {
             anyhow!(
@@ -166,7 +169,12 @@ impl Transfers {
         })?
     }
 
-    async fn accept(&self, node: &str, invitation: &str) -> Result<ServerStream<TcpStream>> {
+    async fn accept(
+        &self,
+        node: &str,
+        invitation: &str,
+        is_revoked: impl AsyncFn(&[u8]) -> Result<bool>,
+    ) -> Result<ServerStream<TcpStream>> {
         let (certificate, key) = leaves::identity(&self.host, "apiserver")?;
         let ca = files::read(&self.host.pki("ca.crt"))?;
         let config = tls::server_config(&certificate, &key, Some(ca.as_bytes()))?;
@@ -175,11 +183,14 @@ impl Transfers {
             let mut stream = tls::accept(socket, config.clone()).await?;
             let mut echo = vec![0; invitation.len()];
             stream.read_exact(&mut echo).await?;
-            let peer = stream.get_ref().1.peer_certificates().and_then(|chain| node_name(chain.first()?));
+
+            let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+            let leaf = leaf.context("the client has no certificate")?;
             ensure!(
-                peer.as_deref() == Some(node) && echo == invitation.as_bytes(),
+                node_name(&leaf).as_deref() == Some(node) && echo == invitation.as_bytes(),
                 "the client was not invited"
             );
+            ensure!(!is_revoked(&leaf).await?, "the client's certificate is revoked");
             Ok(stream)
         };
         let (mut pending, mut peers) = (FuturesUnordered::new(), Vec::new());
@@ -271,9 +282,9 @@ mod tests {
     async fn only_the_invited_node_is_accepted() {
         let root = tempfile::tempdir().unwrap();
         let keys = Keys::create(root.path()).unwrap();
-        let [host, invited, other] = ["cp1", "w1", "w2"].map(|name| {
+        let [host, invited, other, leaked] = ["cp1", "w1", "w2", "w1.leaked"].map(|name| {
             let mut host = Host::example(&root.path().join(name));
-            host.machine.name = name.to_owned();
+            host.machine.name = name.trim_end_matches(".leaked").to_owned();
             keys.write(&host.path(PKI)).unwrap();
             leaves::issue_all(&host, &keys).unwrap();
             host
@@ -291,11 +302,16 @@ mod tests {
             };
             [
                 greeting(&other, "cp1/1").await,
+                greeting(&leaked, "cp1/1").await,
                 greeting(&invited, "cp1/2").await,
                 greeting(&invited, "cp1/1").await,
             ]
         };
-        let server = async move { transfers.accept("w1", "cp1/1").await.unwrap().write_u8(7).await.unwrap() };
-        assert_eq!(tokio::join!(clients, server).0, [None, None, Some(7)]);
+        let revoked = leaves::bundle(&leaked, leaves::KUBELET_CLIENT).unwrap()[0].pin().unwrap();
+        let is_revoked = async |leaf: &[u8]| Ok(crate::pki::pin(leaf)? == revoked);
+        let server = async move {
+            transfers.accept("w1", "cp1/1", is_revoked).await.unwrap().write_u8(7).await.unwrap();
+        };
+        assert_eq!(tokio::join!(clients, server).0, [None, None, None, Some(7)]);
     }
 }
