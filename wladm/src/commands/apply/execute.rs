@@ -189,7 +189,8 @@ impl<H: Hosts> Executor<'_, H> {
             Change::StartOver => {
                 let founder =
                     first_run::founder(self.file, self.observed).expect("only a first run starts over");
-                ensure(founder, Precondition::Unused).await
+                ensure(founder, Precondition::Unused).await?;
+                if host.name == founder.name { Ok(()) } else { ensure(host, Precondition::Idle).await }
             }
             Change::Forget if host.state == State::Lost => {
                 ensure(leader, Precondition::Lost(host.name.clone())).await

@@ -179,8 +179,9 @@ fn ordered<'a>(file: &'a ClusterFile, observed: &Observed, differences: &[Differ
         let member = observed.member(&host.name);
         let is_early = is_half_changed(host, observed);
         let changes_role = own.contains(&Change::Promote) || own.contains(&Change::Demote);
-        let has_store =
-            member.filter(|_| !(is_early && changes_role)).map_or(host.has_store(), |one| one.control_plane);
+        // On a worker's own word, it would be invited as a control plane, and get the cluster's keys.
+        let settled = member.filter(|member| !(is_early && changes_role || member.is_unconfirmed));
+        let has_store = settled.map_or(host.has_store(), |member| member.control_plane);
         // A worker upgrades only once every control plane has recorded the release, which its upgrade does.
         if upgrades && member.is_some() && has_store && !(is_early && observed.is_leaving(host)) {
             own.insert(Change::Upgrade);

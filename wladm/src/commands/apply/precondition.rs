@@ -13,6 +13,7 @@ use crate::commands::model::observed::Member;
 use crate::commands::model::{certificates, first_run};
 use crate::node::host::Host;
 use crate::node::members::{self, Store};
+use crate::node::pod_traces;
 
 const CHANGED: &str = "since the plan was made: run the command again";
 
@@ -34,6 +35,8 @@ pub(super) enum Precondition {
     NoVote,
     /// The cluster holds nothing of a user's.
     Unused,
+    /// This host has nothing of a user's, whatever the cluster's founder says.
+    Idle,
 }
 
 impl Installation {
@@ -79,6 +82,7 @@ impl Precondition {
             Self::Locked => Ok(()),
             Self::Lost(name) => ensure_lost(&Host::open()?, name).await,
             Self::NoVote => ensure_no_vote(&Host::open()?).await,
+            Self::Idle => ensure_idle(&Host::open()?).await,
             Self::Unused => ensure_unused(&Host::open()?).await,
         }
     }
@@ -133,6 +137,22 @@ async fn ensure_unused(host: &Host) -> Result<()> {
     ensure!(
         is_unused,
         "the cluster is in use, so it is not created anew: set the changed values of the file back"
+    );
+    Ok(())
+}
+
+async fn ensure_idle(host: &Host) -> Result<()> {
+    let mut is_idle = pod_traces::running(&host.root).is_empty();
+    if host.machine.control_plane
+        && !host.settings.witness
+        && let Ok(client) = host.connect().await
+    {
+        is_idle &= first_run::is_unused(&client).await?;
+    }
+
+    ensure!(
+        is_idle,
+        "this host runs pods or its cluster is in use, so it is not reset: set the changed values of the file back"
     );
     Ok(())
 }

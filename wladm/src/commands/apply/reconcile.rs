@@ -16,7 +16,7 @@ use crate::cluster::record::ClusterRecord;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::first_run::{self, FirstRun};
 use crate::commands::model::observed::Observed;
-use crate::commands::model::{Change, Difference, Repair, bullets, compare, kubeconfig, spec};
+use crate::commands::model::{Change, Difference, Repair, bullets, claims, compare, kubeconfig, spec};
 use crate::commands::upgrade::Options;
 use crate::suggestion::suggest;
 
@@ -142,6 +142,8 @@ pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts) -> Result<Ob
     });
     let mut observed =
         Observed { hosts: in_parallel(tasks).await?.into_iter().collect(), ..Observed::default() };
+    claims::discount(file, &mut observed);
+
     if let Some(leader) = spec::leader(file, &observed)
         && let Some(member) = observed.member(&leader.name)
     {

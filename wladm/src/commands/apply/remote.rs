@@ -137,9 +137,13 @@ pub(super) struct Invitation {
 }
 
 impl Request {
-    /// Whether it is a check that the helper of 0.3.0 does not know.
-    pub(super) fn is_guard(&self) -> bool {
-        matches!(self, Self::Examine(_) | Self::FindData(_) | Self::Ensure(_) | Self::AwaitBudgets(_))
+    /// If it is a check, the first release whose helper knows it.
+    pub(super) fn guard_since(&self) -> Option<&'static str> {
+        match self {
+            Self::Ensure(Precondition::Idle) => Some("0.5.0"),
+            Self::Examine(_) | Self::FindData(_) | Self::Ensure(_) | Self::AwaitBudgets(_) => Some("0.4.0"),
+            _ => None,
+        }
     }
 
     /// Whether it is part of making a plan, and so depends on none.

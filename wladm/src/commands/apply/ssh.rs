@@ -60,8 +60,8 @@ struct Connection<'a> {
     /// The binaries for the host's architecture.
     source: &'a Source,
     helper: String,
-    /// Whether the helper is of [`FIRST_GUARDED`] or later.
-    has_guards: bool,
+    /// The helper's version.
+    release: Vec<u64>,
     identity: String,
 }
 
@@ -102,7 +102,7 @@ impl<'a> SshHosts<'a> {
                 bail!("{other} and {name} lead to the same machine: correct their `ssh` in the file");
             }
         }
-        if hosts.connections.values().any(|connection| !connection.has_guards) {
+        if hosts.connections.values().any(|connection| connection.predates(FIRST_GUARDED)) {
             eprintln!(
                 "Warning: the binaries of --from neither lock the hosts nor check the file's values on them."
             );
@@ -129,7 +129,7 @@ impl<'a> SshHosts<'a> {
 
     async fn send_with_files(&self, host: &HostSpec, request: Request, files: &[PathBuf]) -> Result<Value> {
         let connection = &self.connections[&host.name];
-        if request.is_guard() && !connection.has_guards {
+        if request.guard_since().is_some_and(|since| connection.predates(since)) {
             return Ok(Value::Null);
         }
 
@@ -187,7 +187,7 @@ impl Hosts for SshHosts<'_> {
 
     async fn lock(&self, host: &HostSpec) -> Result<()> {
         let connection = &self.connections[&host.name];
-        if !connection.has_guards || self.run().sessions.contains_key(&host.name) {
+        if connection.predates(FIRST_GUARDED) || self.run().sessions.contains_key(&host.name) {
             return Ok(());
         }
 
@@ -271,8 +271,11 @@ impl<'a> Connection<'a> {
         // upload.sh deletes a helper that no run has begun to use for a day.
         let version =
             shell.run(&format!("touch -c {helper} || :; echo; exec {helper} --version"), "", &[]).await?;
-        let has_guards = release::version(&version) >= release::version(FIRST_GUARDED);
-        Ok(Some(Self { shell, source, helper, has_guards, identity }))
+        Ok(Some(Self { shell, source, helper, release: release::version(&version), identity }))
+    }
+
+    fn predates(&self, release: &str) -> bool {
+        self.release < release::version(release)
     }
 
     /// Runs the helper, which a reset deletes.

@@ -5,6 +5,7 @@
 //! difference is a rule in one of these two, and a [`Change`] if `wladm apply` can repair it.
 
 pub(crate) mod certificates;
+pub(crate) mod claims;
 pub(crate) mod file;
 pub(crate) mod first_run;
 pub(crate) mod health;

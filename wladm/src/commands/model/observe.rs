@@ -119,6 +119,7 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
         fence: Fence::find(host)?,
         unfinished_restore: backup::unfinished_restore(host)?,
         first_run: FirstRun::of(host)?,
+        store_members: Some(host.cluster.store_members().map(|member| member.name.clone()).collect()),
         release: release_state(host, wanted)?,
         ..Member::default()
     })

@@ -72,6 +72,11 @@ pub(crate) struct Member {
     pub fence: Option<Fence>,
     pub unfinished_restore: Option<Failure>,
     pub first_run: FirstRun,
+    /// The control planes and witnesses in its copy of the record; `None` from 0.4.0 and earlier.
+    pub store_members: Option<Vec<String>>,
+    /// Whether the file calls it a worker, and no other host confirms that it is more. Never taken from the host.
+    #[serde(skip)]
+    pub is_unconfirmed: bool,
     /// Whether the wladm of the first 0.3.0 observed it, which sees and changes less.
     pub is_limited: bool,
     pub release: ReleaseState,

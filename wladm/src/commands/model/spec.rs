@@ -30,6 +30,7 @@ pub(crate) fn leader<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&
     let candidates =
         present.filter_map(|host| Some((host, observed.member(&host.name)?))).filter(|(_, member)| {
             member.control_plane
+                && !member.is_unconfirmed
                 && member.fence.is_none()
                 && !(member.settings.witness || member.is_unfinished && member.joined)
         });

@@ -4,6 +4,7 @@
 //! Comparison, plan and executor are the real ones. The hosts enforce nothing that protects the quorum: they panic
 //! where a request would lose it.
 
+mod liar;
 mod world;
 
 use std::cell::RefCell;

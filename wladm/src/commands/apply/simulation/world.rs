@@ -268,7 +268,7 @@ impl World {
         if let Request::Ensure(Precondition::NoVote) = request {
             assert!(!self.voters.contains(name), "a plan resets the voter {name}");
         }
-        if request.is_guard() {
+        if request.guard_since().is_some() {
             return Ok(Value::Null);
         }
 
@@ -389,6 +389,7 @@ impl Hosts for RefCell<World> {
             addresses: vec![machine(name).address],
             is_changing_storage: own.is_moving,
             first_run: own.first_run,
+            store_members: Some(world.voters.iter().chain(&world.learners).cloned().collect()),
             history: own.has_store.then_some(own.is_fenced.into()),
             fence: own.is_fenced.then(Fence::default),
             cas: vec![String::new()],
