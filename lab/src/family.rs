@@ -10,18 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::subnet;
 
-/// The value of `lab up --ip-family`.
+/// The value of `lab up --ip-family`. `Dual` has IPv4 first, and `DualIpv6` has IPv6 first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum IpFamilies {
-    /// IPv4 alone.
     #[default]
     Ipv4,
-    /// IPv6 alone.
     Ipv6,
-    /// Both, with IPv4 first.
     Dual,
-    /// Both, with IPv6 first.
     DualIpv6,
 }
 

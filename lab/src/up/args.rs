@@ -42,7 +42,7 @@ pub(crate) struct UpArgs {
     /// Subnet of the nodes: this machine gets .1, and load balancers get .200 to .250 [default: the first free one from 10.211.0.0/24]
     #[arg(long, value_name = "A.B.C.0/24")]
     pub subnet: Option<Ipv4Net>,
-    /// IP families of the nodes and the cluster. IPv6 addresses follow --subnet: 10.211.0.11 becomes fd77:10:211::11 [default: ipv4]
+    /// IP families of the nodes and the cluster; dual has both with IPv4 first, and dual-ipv6 with IPv6 first [default: ipv4]
     #[arg(long, value_name = "FAMILY")]
     pub ip_family: Option<IpFamilies>,
     /// Put the workers into a subnet of their own, which this machine routes to.
