@@ -52,7 +52,7 @@ pub(crate) struct Store {
 
 /// Serves `store` until the runtime ends, and returns the endpoint.
 pub(crate) async fn serve(store: Arc<Mutex<Store>>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind("[::1]:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         loop {
