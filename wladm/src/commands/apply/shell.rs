@@ -165,7 +165,12 @@ impl Shell<'_> {
         }
         // Not ssh's %C, which is the same for equal addresses behind two jump hosts.
         command.arg("-S").arg(self.ssh.sockets.join(&crate::pki::keys::digest(&self.host.name)[..16]));
-        command.args(OPTIONS).args(MULTIPLEX).args(["--", &destination, line]).kill_on_drop(true);
+        command
+            .args(OPTIONS)
+            .args(MULTIPLEX)
+            .args(destination_arguments(&destination))
+            .arg(line)
+            .kill_on_drop(true);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = child.context("cannot run ssh: install OpenSSH's client")?;
         let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
@@ -262,6 +267,20 @@ impl std::fmt::Display for Unreachable {
     }
 }
 
+/// OpenSSH rejects an IPv6 address in a URI, and takes its brackets elsewhere for part of a name.
+fn destination_arguments(destination: &str) -> Vec<String> {
+    let bracketed = destination.trim_start_matches("ssh://").split_once('[');
+    let Some((user, (address, rest))) =
+        bracketed.and_then(|(user, rest)| Some((user, rest.split_once(']')?)))
+    else {
+        return vec!["--".to_owned(), destination.to_owned()];
+    };
+
+    let port = rest.trim_matches([':', '/']);
+    let option = (!port.is_empty()).then(|| format!("-p{port}"));
+    option.into_iter().chain(["--".to_owned(), format!("{user}{address}")]).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,5 +335,17 @@ mod tests {
 
         assert!(input.transfer(&mut sent, stdout).await.unwrap_err().is::<Elapsed>());
         assert_eq!(sent, b"wrong\n");
+    }
+
+    #[test]
+    fn an_ipv6_address_reaches_ssh_without_brackets() {
+        for (destination, expected) in [
+            ("ssh://admin@[2001:db8::7]:2222", "-p2222 -- admin@2001:db8::7"),
+            ("admin@[2001:db8::7]", "-- admin@2001:db8::7"),
+            ("2001:db8::7", "-- 2001:db8::7"),
+            ("ssh://admin@192.0.2.7:2222", "-- ssh://admin@192.0.2.7:2222"),
+        ] {
+            assert_eq!(destination_arguments(destination).join(" "), expected);
+        }
     }
 }
