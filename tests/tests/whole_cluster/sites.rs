@@ -13,6 +13,9 @@ use crate::{nat, redis};
 
 /// The commands of docs/install/several-places.md, as a bash script.
 const PAGE_SCRIPT: &str = "WINDLASS_TEST_SEVERAL_PLACES";
+const MASQUERADE_IPV4: &str = "nft 'table ip masquerading {
+    chain outbound { type nat hook postrouting priority 100; oifname uplink masquerade random; }
+}'";
 const PATH_MTU: u16 = 1400;
 
 #[test]
@@ -64,9 +67,33 @@ fn nat_is_found_in_the_second_family() -> Result<()> {
     ])
 }
 
-const MASQUERADE_IPV4: &str = "nft 'table ip masquerading {
-    chain outbound { type nat hook postrouting priority 100; oifname uplink masquerade random; }
-}'";
+/// The router stands in for a load balancer, and for a cloud's mapping of a public address. Both change the source.
+#[test]
+fn a_worker_with_a_route_may_join_through_a_translated_address() -> Result<()> {
+    let remote_sites = vec![RemoteSite::new(Uplink::Routed, &["worker1"])];
+    let mut site = Site::boot_in(Layout { family: IpFamily::Ipv4, remote_sites }, 1, 1)?;
+    let control_plane = site.address("cp1");
+    let [balancer, public] = [101, 102].map(|number| site.network().main_site_address(number));
+    let rules = format!(
+        "nft 'table ip frontend {{
+            chain in {{ type nat hook prerouting priority -100; ip daddr {{ {balancer}, {public} }} dnat to {control_plane}; }}
+            chain out {{ type nat hook postrouting priority 100; ct status dnat masquerade; }}
+        }}'"
+    );
+    site.network().on_router("worker1", &rules)?;
+
+    site.file["config"] = json!({ "extraSANs": [balancer], "publicAddresses": { "cp1": public } });
+    site.file["hosts"].as_array_mut().map(Vec::pop);
+    site.apply("--yes")?;
+    let printed = site.lab().wladm_on("cp1", "token create")?;
+    let (_, token) = printed.split_once("--token ").context("no token")?;
+    let preflight = |server| site.lab().wladm_on("worker1", &format!("preflight {server} --token {token}"));
+    preflight(balancer)?;
+    preflight(public)?;
+
+    site.shell("worker1", &format!("ip route add unreachable {control_plane}"))?;
+    site.finish(rejected(preflight(public), &["behind NAT", "`podNetwork: wireguard`"]))
+}
 
 #[test]
 fn a_narrow_link_to_another_subnet_works_in_ipv4() -> Result<()> {
