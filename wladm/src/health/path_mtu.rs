@@ -80,9 +80,10 @@ pub(super) async fn check(
     });
     let narrowest = try_join_all(measurements).await?.into_iter().flatten().min();
 
-    let has_ipv6 = source.addresses().iter().any(IpAddr::is_ipv6);
     Ok(match narrowest {
-        Some(path) if path.size < mtu => (Outcome::Failed(explain(&path, mtu, has_ipv6)), Some(path)),
+        Some(path) if path.size < mtu => {
+            (Outcome::Failed(explain(&path, mtu, source.addresses())), Some(path))
+        }
         Some(_) => (Outcome::Passed(format!("packets of {mtu} bytes reach other nodes")), None),
         None if peers.is_empty() => (Outcome::Passed("no other node could be tested".to_owned()), None),
         // Whether they are reachable at all is for the check of the pod network to say.
@@ -90,16 +91,23 @@ pub(super) async fn check(
     })
 }
 
-fn explain(NarrowPath { size, peer }: &NarrowPath, mtu: u16, has_ipv6: bool) -> Failure {
+/// `own` has an address of each of the cluster's IP families.
+fn explain(NarrowPath { size, peer }: &NarrowPath, mtu: u16, own: &[IpAddr]) -> Failure {
     let cause = format!(
         "the pods of this node have an MTU of {mtu}, but only packets of up to {size} bytes pass between them and \
          the pods of {peer}, so large transfers hang"
     );
-    let minimum = if has_ipv6 { MIN_IPV6_MTU } else { MIN_MTU };
+    let minimum = if own.iter().any(IpAddr::is_ipv6) { MIN_IPV6_MTU } else { MIN_MTU };
     let remedy = if *size >= minimum {
         format!(
             "set `podMTU: {size}` in the cluster's configuration and apply it, or the lowest value if nodes report \
              several. Running pods need no restart"
+        )
+    } else if own.iter().all(IpAddr::is_ipv6) {
+        // Linux fragments no VXLAN packet that it sends over IPv6.
+        format!(
+            "podMTU cannot be below {minimum} in this cluster. Raise the MTU of the link between the hosts. Or give \
+             their interfaces that link's MTU and use `podNetwork: wireguard`, which sends fragments"
         )
     } else {
         format!(
@@ -233,12 +241,17 @@ mod tests {
     }
 
     #[test]
-    fn the_remedy_is_no_value_that_would_be_rejected() {
-        for (size, has_ipv6, is_setting) in
-            [(1280, true, true), (1279, true, false), (1279, false, true), (575, false, false)]
-        {
-            let remedy = explain(&NarrowPath { size, peer: "w1".to_owned() }, 1450, has_ipv6).remedy;
-            assert_eq!(remedy.contains(&format!("`podMTU: {size}`")), is_setting, "{remedy}");
+    fn the_remedy_works_in_the_clusters_ip_families() {
+        for (size, own, expected) in [
+            (1280, "fd44::ff", "`podMTU: 1280`"),
+            (1279, "fd44::ff", "`podNetwork: wireguard`"),
+            (1279, "fd44::ff 10.244.0.255", "so that the tunnel sends fragments"),
+            (1279, "10.244.0.255", "`podMTU: 1279`"),
+            (575, "10.244.0.255", "so that the tunnel sends fragments"),
+        ] {
+            let own = Vec::from_iter(own.split(' ').map(|text| text.parse().unwrap()));
+            let remedy = explain(&NarrowPath { size, peer: "w1".to_owned() }, 1450, &own).remedy;
+            assert!(remedy.contains(expected), "{remedy}");
         }
     }
 
