@@ -138,8 +138,24 @@ pub fn routes() -> Result<Vec<Route>> {
 
 /// The interface on whose subnet `address` is.
 pub(crate) fn interface_for(address: IpAddr) -> Result<Option<String>> {
-    let is_on = |one: &Address| one.network.contains(&address) && one.network.addr() != address;
-    Ok(addresses()?.into_iter().find(is_on).map(|one| one.interface))
+    let mut own = addresses()?;
+    own.retain(|one| one.network.addr() != address);
+    Ok(interface_among(&own, &routes()?, address).map(str::to_owned))
+}
+
+/// The interface of the `own` address that shares a subnet with `address`. An address from DHCPv6 has no prefix: its
+/// subnet is the route that a router has advertised as on-link (RFC 5942).
+pub(crate) fn interface_among<'a>(own: &'a [Address], routes: &[Route], address: IpAddr) -> Option<&'a str> {
+    let is_direct = |route: &&Route| route.table.is_none() && route.gateways().next().is_none();
+    let shares_route = |own: &&Address| {
+        let direct = routes.iter().filter(|route| route.dev == own.interface).filter(is_direct);
+        let mut ranges = direct.filter_map(Route::destination);
+        address.is_ipv6() && ranges.any(|range| range.contains(&address) && range.contains(&own.network))
+    };
+
+    let found =
+        own.iter().find(|own| own.network.contains(&address)).or_else(|| own.iter().find(shares_route));
+    found.map(|own| own.interface.as_str())
 }
 
 /// Whether two ranges share an address.

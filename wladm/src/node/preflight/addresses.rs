@@ -251,7 +251,7 @@ impl Network {
     }
 
     fn interface(&self, address: IpAddr) -> Option<&str> {
-        self.own.iter().find(|own| own.network.contains(&address)).map(|own| own.interface.as_str())
+        network::interface_among(&self.own, &self.routes, address)
     }
 
     /// Reports the machines that answer for `addresses`.
@@ -360,6 +360,25 @@ mod tests {
 
             proposal.running = Some(proposal.config.clone());
             network().changes(&proposal).assert("", fields);
+        }
+    }
+
+    #[test]
+    fn an_address_from_dhcpv6_has_the_subnet_of_its_route() {
+        let leased = Address { interface: "eth0".to_owned(), network: "2001:db8::11/128".parse().unwrap() };
+        let routes = json!([
+            {"dst": "2001:db8::/64", "dev": "eth0"},
+            {"dst": "2001:db8::/48", "dev": "eth0", "gateway": "fe80::1"},
+        ]);
+        let network =
+            Network { own: vec![leased], routes: serde_json::from_value(routes).unwrap(), ..network() };
+
+        for (fields, expected) in [
+            ("virtualIP: '2001:db8::10', loadBalancerRange: '2001:db8::200/120'", ""),
+            ("virtualIP: '2001:db8::50'", "problem: another machine"),
+            ("virtualIP: '2001:db8:0:1::10'", "problem: outside its subnets"),
+        ] {
+            network.changes(&Proposal::example(fields)).assert(expected, fields);
         }
     }
 
