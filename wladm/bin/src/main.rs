@@ -57,8 +57,7 @@ enum Command {
     /// Move this host, or all, to new binaries, and back if they fail.
     Upgrade(upgrade::UpgradeArgs),
     /// Drain a host, or remove it from the cluster.
-    #[command(subcommand)]
-    Node(commands::node::Command),
+    Node(commands::node::NodeArgs),
     /// List, move, recover and import the built-in volumes.
     #[command(subcommand)]
     Volume(commands::volume::Command),
@@ -152,7 +151,7 @@ fn run(command: Command) -> Result<()> {
         Command::Store(command) => block_on(commands::store::execute(command)),
         Command::Address(command) => block_on(address::run(command)),
         Command::Upgrade(args) => block_on(upgrade::run(args)),
-        Command::Node(command) => block_on(commands::node::execute(command)),
+        Command::Node(args) => block_on(args.run()),
         Command::Volume(command) => block_on(commands::volume::execute(command)),
         Command::Migrate(command) => block_on(commands::migrate::run(command)),
         Command::Reset(args) => block_on(commands::reset::run(&args)),

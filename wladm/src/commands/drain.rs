@@ -19,6 +19,7 @@ pub(super) async fn run(
     client: &Client,
     node: &Node,
     with_volumes: bool,
+    grace: eviction::GracePeriod,
     timeout: Timeout,
 ) -> Result<()> {
     let name = node.name();
@@ -28,7 +29,7 @@ pub(super) async fn run(
     // The cordon comes first, since an operator may respond to it by freeing a budget.
     set_cordon(client, node, true).await?;
     let mover = match prepare(host, client, name, with_volumes, timeout).await {
-        Ok(mover) => mover,
+        Ok(mover) => mover.map(|mover| mover.with_grace(grace)),
         Err(error) => {
             let was_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
             set_cordon(client, node, was_cordoned)
@@ -38,7 +39,7 @@ pub(super) async fn run(
         }
     };
 
-    let evict = async || eviction::stop(client, &format!("Draining {name}"), list, timeout).await;
+    let evict = async || eviction::stop(client, &format!("Draining {name}"), list, grace, timeout).await;
     if let Some(mover) = mover {
         let drain = async {
             move_all(&mover, client, name, loses_claim).await?;

@@ -122,7 +122,14 @@ impl BackupStop {
 
         self.awaited = list().await?.into_iter().filter(eviction::is_healthy).collect();
         let text = format!("Stopping the pods of {}", volumes[0].label());
-        eviction::stop(client, &text, list, Timeout { timeout: limit.as_secs() }).await
+        eviction::stop(
+            client,
+            &text,
+            list,
+            eviction::GracePeriod::OfPod,
+            Timeout { timeout: limit.as_secs() },
+        )
+        .await
     }
 }
 

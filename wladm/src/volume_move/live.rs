@@ -19,8 +19,8 @@ use super::steps::Step;
 use crate::backups::space;
 use crate::backups::volumes::volume::{MOVING_TO, Volume};
 use crate::backups::volumes::{Transfers, restore};
-use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
+use crate::cluster::eviction::{self, GracePeriod};
 use crate::progress::{Progress, Timeout};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,6 +30,7 @@ pub(super) struct Live {
     pub transfers: Transfers,
     pub progress: Mutex<Progress>,
     pub timeout: Timeout,
+    pub grace: GracePeriod,
     pub stopped: Cell<Option<Stopped>>,
     /// Whether the files of the current move are mostly holes.
     pub is_sparse: Cell<bool>,
@@ -119,7 +120,8 @@ impl Cluster for Live {
         let list = async || pods_to_stop(client, source, volumes).await;
         let pods = list().await?;
         self.stopped.set((!pods.is_empty()).then(|| Stopped { since: Instant::now(), pods }));
-        eviction::stop(client, &format!("Stopping the pods on {source}"), list, self.timeout).await
+        eviction::stop(client, &format!("Stopping the pods on {source}"), list, self.grace, self.timeout)
+            .await
     }
 
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {

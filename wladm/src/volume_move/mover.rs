@@ -119,6 +119,12 @@ impl Mover {
         Self::with_lock(host, client, timeout, held).await
     }
 
+    /// Sets the grace period of the pods that the moves stop.
+    pub(crate) fn with_grace(mut self, grace: eviction::GracePeriod) -> Self {
+        self.live.grace = grace;
+        self
+    }
+
     pub(super) async fn with_lock(
         host: &Host,
         client: &Client,
@@ -133,6 +139,7 @@ impl Mover {
                 transfers,
                 progress,
                 timeout,
+                grace: eviction::GracePeriod::OfPod,
                 stopped: None.into(),
                 is_sparse: false.into(),
             },
@@ -278,7 +285,7 @@ impl Mover {
             // A scheduler that does not know the mark may have put a replacement on the source.
             let mut stranded = pods_on(client, source, volumes).await?;
             stranded.retain(|pod| !eviction::is_finished(pod));
-            eviction::evict(client, &stranded).await?;
+            eviction::evict(client, &stranded, self.live.grace).await?;
 
             ensure_replaced(client, &healthy, volumes, started).await
         };

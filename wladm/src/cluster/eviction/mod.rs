@@ -18,6 +18,35 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 /// Admission webhooks see a dry run only in the query, and would act on one in the Eviction's `deleteOptions`.
 const DRY_RUN: &str = "?dryRun=All";
 
+/// How long an evicted pod gets to stop.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum GracePeriod {
+    OfPod,
+    /// At least one, since zero would delete the pod's object while its containers still run.
+    Seconds(i64),
+}
+
+impl GracePeriod {
+    /// Reads kubectl's `--grace-period`, where a negative value stands for the pod's own.
+    pub(crate) fn of_flag(seconds: Option<i64>) -> Self {
+        seconds.filter(|seconds| *seconds >= 0).map_or(Self::OfPod, |seconds| Self::Seconds(seconds.max(1)))
+    }
+
+    fn of(self, pod: &Pod) -> i64 {
+        let begun = pod.metadata.deletion_grace_period_seconds;
+        let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+        match self {
+            Self::OfPod => grace_seconds(begun.or(own)),
+            // A deletion that has begun can only be shortened.
+            Self::Seconds(seconds) => begun.map_or(seconds, |begun| begun.min(seconds)),
+        }
+    }
+
+    fn needs_request(self, pod: &Pod) -> bool {
+        !pod.is_terminating() || self.of(pod) < Self::OfPod.of(pod)
+    }
+}
+
 /// Waits until the budgets and the API server would accept the evictions. Stops nothing.
 pub(crate) async fn check(
     client: &Client,
@@ -29,7 +58,7 @@ pub(crate) async fn check(
 
     // This finds a webhook's denial, and a pod with two budgets.
     for pod in list().await?.iter().filter(|pod| !pod.is_terminating()) {
-        request(client, pod, DRY_RUN).await?;
+        request(client, pod, GracePeriod::OfPod, DRY_RUN).await?;
     }
     Ok(())
 }
@@ -39,9 +68,11 @@ pub(crate) async fn stop(
     client: &Client,
     text: &str,
     list: impl AsyncFn() -> Result<Vec<Pod>>,
+    grace: GracePeriod,
     timeout: Timeout,
 ) -> Result<()> {
-    let stopped = until_gone(text, &list, async |pods| evict(client, pods).await, timeout).await;
+    let stopped =
+        until_gone(text, &list, async |pods| evict(client, pods, grace).await, grace, timeout).await;
     let Err(error) = stopped else { return Ok(()) };
 
     // The API server's message does not name the budget.
@@ -52,10 +83,10 @@ pub(crate) async fn stop(
 }
 
 /// Asks for the eviction of each pod, and fails unless there is none.
-pub(crate) async fn evict(client: &Client, pods: &[Pod]) -> Result<()> {
+pub(crate) async fn evict(client: &Client, pods: &[Pod], grace: GracePeriod) -> Result<()> {
     let mut rejection = None;
-    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
-        rejection = rejection.or(request(client, pod, "").await.err());
+    for pod in pods.iter().filter(|pod| grace.needs_request(pod)) {
+        rejection = rejection.or(request(client, pod, grace, "").await.err());
     }
 
     match (rejection, pods.first()) {
@@ -111,16 +142,16 @@ async fn until_gone(
     text: &str,
     list: impl AsyncFn() -> Result<Vec<Pod>>,
     evict: impl AsyncFn(&[Pod]) -> Result<()>,
+    grace: GracePeriod,
     timeout: Timeout,
 ) -> Result<()> {
     let mut awaited = list().await?;
-    let periods = awaited.iter().map(|pod| {
-        let own = pod.spec.as_ref()?.termination_grace_period_seconds;
-        pod.metadata.deletion_grace_period_seconds.or(own)
-    });
-    let mut progress = Progress::new(with_grace(timeout, periods));
+    let mut progress = Progress::new(with_grace(timeout, awaited.iter().map(|pod| Some(grace.of(pod)))));
 
-    while let Some(next) = awaited.first().map(Object::key) {
+    while let Some(slowest) = awaited.iter().max_by_key(|pod| grace.of(pod)) {
+        let next = slowest.key();
+        let text =
+            format!("{text}: waiting for the pod {next}, whose grace period is {} s", grace.of(slowest));
         let attempt = async || {
             let pods = list().await?;
             let count = awaited.len();
@@ -131,17 +162,20 @@ async fn until_gone(
             ensure!(awaited.len() < count, "{next} is still terminating");
             Ok(())
         };
-        progress.until(text, attempt).await?;
+        progress.until(&text, attempt).await?;
     }
     progress.until(text, async || evict(&list().await?).await).await
 }
 
-async fn request(client: &Client, pod: &Pod, query: &str) -> Result<()> {
-    let eviction = json!({
+async fn request(client: &Client, pod: &Pod, grace: GracePeriod, query: &str) -> Result<()> {
+    let mut eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
         "metadata": { "namespace": pod.namespace(), "name": pod.name() },
         "deleteOptions": { "preconditions": { "uid": pod.uid() } },
     });
+    if let GracePeriod::Seconds(seconds) = grace {
+        eviction["deleteOptions"]["gracePeriodSeconds"] = seconds.into();
+    }
     let target = Target::of::<Pod>().in_namespace(pod.namespace()).named(pod.name()).sub("eviction");
 
     // Not through the client, which would wait out each 429 of a disruption budget.
@@ -158,6 +192,25 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn a_given_grace_period_bounds_the_wait_and_shortens_a_deletion() {
+        let metadata = json!({
+            "namespace": "shop", "name": "slow",
+            "deletionTimestamp": "2057-01-01T00:00:00Z", "deletionGracePeriodSeconds": 946_080_000,
+        });
+        let pod: Pod = api::decode::from_value(&json!({ "metadata": metadata })).unwrap();
+        let grace = GracePeriod::of_flag(Some(10));
+        assert!(grace.needs_request(&pod) && !GracePeriod::of_flag(Some(-1)).needs_request(&pod));
+        assert_eq!(GracePeriod::of_flag(Some(0)), GracePeriod::Seconds(1));
+
+        let started = tokio::time::Instant::now();
+        let list = async || Ok(vec![pod.clone()]);
+        let stopped = until_gone("Draining", list, async |_| Ok(()), grace, Timeout { timeout: 20 }).await;
+
+        assert!(stopped.unwrap_err().to_string().contains("waiting for the pod shop/slow"));
+        assert_eq!(started.elapsed().as_secs(), 30);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn each_pod_gets_its_grace_period_and_the_timeout() {
         for (grace, exits, succeeds) in
             [(600, [1, 700], true), (600, [1, 800], false), (30, [200, 400], true)]
@@ -172,7 +225,9 @@ mod tests {
                 Ok(exits.iter().filter(|exit| started.elapsed().as_secs() < **exit).map(pod).collect())
             };
 
-            let stopped = until_gone("Stopping", list, async |_| Ok(()), Timeout { timeout: 180 }).await;
+            let stopped =
+                until_gone("Stopping", list, async |_| Ok(()), GracePeriod::OfPod, Timeout { timeout: 180 })
+                    .await;
             assert_eq!(stopped.is_ok(), succeeds, "{grace} {exits:?}");
         }
     }

@@ -19,5 +19,5 @@ pub enum NodeCommand {
 
 /// Runs `wladm node remove`.
 pub async fn run(NodeCommand::Remove { name, force, timeout }: NodeCommand) -> anyhow::Result<()> {
-    super::remove(name, force, false, timeout).await
+    super::execute(super::Command::Remove { name, force, move_volumes: false, timeout }).await
 }

@@ -12,6 +12,7 @@ pub use self::compat::{NodeCommand, run};
 use super::drain;
 use super::model::{observe, quorum};
 use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
+use crate::cluster::eviction::GracePeriod;
 use crate::cluster::record::ClusterRecord;
 use crate::cluster::{self, claims};
 pub use crate::compat::host::is_removed;
@@ -48,17 +49,39 @@ pub enum Command {
     },
 }
 
-/// Runs `wladm node`.
-pub async fn execute(command: Command) -> Result<()> {
-    match command {
-        Command::Drain { name, timeout } => drain_node(&name, timeout).await,
-        Command::Remove { name, force, move_volumes, timeout } => {
-            remove(name, force, move_volumes, timeout).await
+/// `wladm node`, with the flags that [`Command`] cannot gain.
+#[derive(Debug, clap::Args)]
+pub struct NodeArgs {
+    #[command(subcommand)]
+    command: Command,
+    /// Seconds that each pod gets to stop, at least 1. A negative value keeps the pod's own period.
+    #[arg(long, global = true, value_name = "SECONDS", allow_negative_numbers = true)]
+    grace_period: Option<i64>,
+}
+
+impl NodeArgs {
+    /// Runs `wladm node`.
+    pub async fn run(self) -> Result<()> {
+        let grace = GracePeriod::of_flag(self.grace_period);
+        match self.command {
+            Command::Drain { name, timeout } => drain_node(&name, grace, timeout).await,
+            Command::Remove { name, force, move_volumes, timeout } => {
+                ensure!(
+                    !force || grace == GracePeriod::OfPod,
+                    "--force stops no pod, so it takes no --grace-period"
+                );
+                remove(name, force, move_volumes, grace, timeout).await
+            }
         }
     }
 }
 
-async fn drain_node(name: &str, timeout: Timeout) -> Result<()> {
+/// Runs `wladm node` with each pod's own grace period.
+pub async fn execute(command: Command) -> Result<()> {
+    NodeArgs { command, grace_period: None }.run().await
+}
+
+async fn drain_node(name: &str, grace: GracePeriod, timeout: Timeout) -> Result<()> {
     let host = Host::open_control_plane()?;
     let client = host.connect().await?;
     let node = client.api::<Node>().get(&Key::new("", name)).await?;
@@ -66,7 +89,7 @@ async fn drain_node(name: &str, timeout: Timeout) -> Result<()> {
     ensure!(cluster::is_ready(&node), "{name} is not Ready, so it cannot be drained");
 
     strays::ensure_none(&repair::survey(&host, &client, timeout).await?, name)?;
-    drain::run(&host, &client, &node, true, timeout).await?;
+    drain::run(&host, &client, &node, true, grace, timeout).await?;
     if let Some(left) = drain::volumes_left(&client, &node).await? {
         bail!(
             "the pods of {name} are evicted, but these volumes are not of a built-in class, and stay there: {left}"
@@ -90,7 +113,13 @@ async fn drain_node(name: &str, timeout: Timeout) -> Result<()> {
     Ok(())
 }
 
-async fn remove(name: String, force: bool, move_volumes: bool, timeout: Timeout) -> Result<()> {
+async fn remove(
+    name: String,
+    force: bool,
+    move_volumes: bool,
+    grace: GracePeriod,
+    timeout: Timeout,
+) -> Result<()> {
     let mut host = Host::open_control_plane()?;
     ensure!(name != host.machine.name, "{name} is this host: run this on another control plane");
     let mut progress = Progress::new(timeout);
@@ -143,7 +172,7 @@ async fn remove(name: String, force: bool, move_volumes: bool, timeout: Timeout)
             cluster::is_ready(node),
             "{name} is not Ready, so it cannot be drained. If the host is powered off or gone, add --force"
         );
-        drain::run(&host, &client, node, move_volumes, timeout).await?;
+        drain::run(&host, &client, node, move_volumes, grace, timeout).await?;
     }
     if move_volumes && let Some(left) = drain::volumes_left(&client, &subject).await? {
         bail!("wladm cannot move these volumes of {name}: {left}. To leave them behind, omit --move-volumes");
