@@ -7,6 +7,9 @@
 //! - `diagnosis`, `progress`: `why` and `apply --wait`
 //! - `console`: the web console's server; its page is in `cli/console`
 
+#[macro_use(command)]
+extern crate process;
+
 // First, so that its macros are in scope in all other modules.
 #[macro_use]
 mod terminal;

@@ -13,6 +13,13 @@
 
 #![allow(missing_docs, reason = "internal to wladm; many fields mirror formats that docs/ describes")]
 
+#[macro_use(command)]
+extern crate process;
+
+// First, so that its macros are in scope in all other modules.
+#[macro_use]
+mod terminal;
+
 pub mod agent;
 mod backups;
 pub mod cluster;

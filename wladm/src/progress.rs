@@ -1,13 +1,14 @@
 //! Progress output on standard error: one line that is redrawn on a terminal, otherwise a line for each step.
-//!
-//! Write errors are ignored: a step must reach its health check and rollback after its SSH connection has closed.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Args;
+use process::terminal::escape_line;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::terminal::{self, ERASE_LINE};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An attempt that takes longer is abandoned for a new one: its peer may be frozen. The timeout then doubles, since
@@ -51,18 +52,17 @@ impl Progress {
     pub fn show(&mut self, text: &str) {
         let seconds = self.started.elapsed().as_secs();
         if self.is_terminal {
-            let _ = write!(stderr(), "\r\x1b[K{text} ({seconds} s)");
+            let _ = write!(stderr(), "{ERASE_LINE}{} ({seconds} s)", escape_line(text));
             let _ = stderr().flush();
         } else if self.shown != text {
-            let _ = writeln!(stderr(), "{text}");
+            terminal::note(text);
         }
         text.clone_into(&mut self.shown);
     }
 
     /// Prints a line that stays.
     pub(crate) fn note(&self, text: &str) {
-        let text = crate::suggestion::adapt(text);
-        let _ = writeln!(stderr(), "{}{text}", if self.is_terminal { "\r\x1b[K" } else { "" });
+        terminal::note(&crate::suggestion::adapt(text));
     }
 
     /// Shows `text` and runs `step` once, within the time limit.
@@ -95,7 +95,7 @@ impl Progress {
     /// Clears the line, for other output.
     pub(crate) fn clear(&self) {
         if self.is_terminal {
-            let _ = write!(stderr(), "\r\x1b[K");
+            let _ = write!(stderr(), "{ERASE_LINE}");
         }
     }
 }

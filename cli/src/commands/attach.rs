@@ -131,8 +131,8 @@ async fn attach(
     }
     remote::run(session, pod, container, &[], streams).await?;
     if is_terminal && !quiet && pod.object["spec"]["restartPolicy"] == "Always" {
-        let place = format!("{} -c {container} -n {}", pod.name(), pod.namespace());
-        show(format!("Session ended, resume using 'wlctl attach {place} -i -t' command\n"))?;
+        let attach = command!("wlctl attach {} -c {} -n {} -i -t", pod.name(), container, pod.namespace());
+        show(format!("Session ended, resume using '{attach}' command\n"))?;
     }
     Ok(())
 }

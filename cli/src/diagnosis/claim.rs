@@ -102,7 +102,7 @@ fn by_class(facts: &Facts, claim: &Value) -> Option<Cause> {
     let no_volume = |message: &str| {
         Cause::new(claim, "NoVolume", message)
             .remedy("Create a PersistentVolume that fits, or use a StorageClass that provisions volumes.")
-            .command(&["get", "storageclasses,persistentvolumes"])
+            .command("get storageclasses,persistentvolumes")
     };
     if name.is_empty() {
         return Some(no_volume("the claim has no storage class, and no PersistentVolume is bound to it"));
@@ -162,5 +162,5 @@ fn missing_class(facts: &Facts, claim: &Value, name: &str) -> Cause {
     Cause::new(claim, "MissingStorageClass", &format!("StorageClass {name:?} does not exist"))
         .evidence(&facts.existing("StorageClass.storage.k8s.io"))
         .remedy("Create the class, or create the claim again with one that exists.")
-        .command(&["get", "storageclasses"])
+        .command("get storageclasses")
 }

@@ -145,8 +145,10 @@ impl Container<'_> {
 
     fn with_log(&self, mut cause: Cause, previous: bool) -> Cause {
         cause.log_source = Some(LogSource::of(self.pod, self.name, previous));
-        let arguments = ["logs", self.pod.name(), "-c", self.name, "--previous"];
-        cause.command(&arguments[..if previous { 5 } else { 4 }])
+        cause.command(&match previous {
+            true => command!("logs {} -c {} --previous", self.pod.name(), self.name),
+            false => command!("logs {} -c {}", self.pod.name(), self.name),
+        })
     }
 
     fn set_image(&self, cause: Cause) -> Cause {
@@ -154,7 +156,7 @@ impl Container<'_> {
         let target =
             target.or_else(|| self.pod.controller().is_null().then(|| format!("pod/{}", self.pod.name())));
         let Some(target) = target else { return cause };
-        cause.command(&["set", "image", &target, &format!("{}=IMAGE", self.name)])
+        cause.command(&command!("set image {} {}=IMAGE", target, self.name))
     }
 
     fn pull_failure(&self, message: &str) -> Cause {
@@ -325,8 +327,8 @@ impl Container<'_> {
                 .remedy("Raise the memory limit, or make the application use less.")
         };
         let Some(target) = workload(self.facts, self.pod) else { return cause };
-        let flag = if limit.is_empty() { "--requests=memory=SIZE" } else { "--limits=memory=SIZE" };
-        cause.command(&["set", "resources", &target, "-c", self.name, flag])
+        let side = if limit.is_empty() { "requests" } else { "limits" };
+        cause.command(&command!("set resources {} -c {} --{}=memory=SIZE", target, self.name, side))
     }
 
     fn killed_by_probe(&self, end: &Value) -> Option<Cause> {

@@ -4,7 +4,6 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::lookup::Lookup;
-use crate::terminal::quote;
 
 /// The state of one object and its causes. Strings are as the cluster has them, unescaped.
 #[derive(Clone, Debug, Serialize)]
@@ -180,14 +179,14 @@ impl Cause {
         Self { remedy: remedy.to_owned(), ..self }
     }
 
-    /// Sets the suggested command: wlctl with these arguments, in the namespace of the failing object.
-    pub(super) fn command(self, arguments: &[&str]) -> Self {
-        let mut words = vec!["wlctl"];
-        if let Some(link) = self.chain.last().filter(|link| !link.namespace.is_empty()) {
-            words.extend(["-n", &link.namespace]);
-        }
-        let words: Vec<_> = words.iter().chain(arguments).map(|word| quote(word)).collect();
-        Self { command: Some(words.join(" ")), ..self }
+    /// Sets the suggested command: wlctl with these arguments, in the namespace of the failing object. Arguments with a
+    /// name in them come from `command!`.
+    pub(super) fn command(self, arguments: &str) -> Self {
+        let wlctl = match self.chain.last().filter(|link| !link.namespace.is_empty()) {
+            Some(link) => command!("wlctl -n {}", link.namespace),
+            None => "wlctl".to_owned(),
+        };
+        Self { command: Some(format!("{wlctl} {arguments}")), ..self }
     }
 
     /// The last pod on the chain.

@@ -86,7 +86,7 @@ pub(super) fn selecting(facts: &Facts, object: &Value, path: &str) -> Finding {
         let cause =
             Cause::new(object, "SelectorMatchesNothing", &format!("its selector {labels} matches no pod"))
                 .remedy("Unless its pods are yet to start, make the selector match their labels.")
-                .command(&["get", "pods", "--show-labels"]);
+                .command("get pods --show-labels");
         causes.push(cause);
     }
 
@@ -129,15 +129,15 @@ pub(super) fn autoscaler(autoscaler: &Value) -> Finding {
                 &format!("{target} is scaled to 0, which turns autoscaling off"),
             )
             .remedy("Scale it up.")
-            .command(&["scale", &target, "--replicas=1"]),
+            .command(&command!("scale {} --replicas=1", target)),
             _ if active.text("message").contains("missing request for") => Cause::new(
                 autoscaler,
                 "MissingRequests",
                 "a utilization target needs requests on every container",
             )
             .remedy("Request the resource that the metric names.")
-            .command(&["set", "resources", &target, "--requests=RESOURCE=AMOUNT"]),
-            _ => Cause::new(autoscaler, "NoMetrics", "it gets no usable metrics").command(&["top", "pods"]),
+            .command(&command!("set resources {} --requests=RESOURCE=AMOUNT", target)),
+            _ => Cause::new(autoscaler, "NoMetrics", "it gets no usable metrics").command("top pods"),
         };
         causes.push(cause.evidence(&quote_condition(active)));
     } else if able.is_null() {

@@ -112,11 +112,11 @@ fn outdated(cron: &Value, job: &Value) -> Cause {
 
     let mut cause = Cause::new(cron, "OutdatedJob", "its last Job has an earlier template, and keeps it");
     cause.chain.push(Reference::to(job));
-    cause.remedy(remedy).command(&["delete", "job", job.name()])
+    cause.remedy(remedy).command(&command!("delete job {}", job.name()))
 }
 
 fn suspended(object: &Value) -> Cause {
     Cause::new(object, "Suspended", "it is suspended")
         .remedy("Resume it, unless a queueing controller is to do so.")
-        .command(&["patch", &Reference::to(object).to_string(), "-p", r#"{"spec":{"suspend":false}}"#])
+        .command(&command!("patch {} -p {}", Reference::to(object), r#"{"spec":{"suspend":false}}"#))
 }

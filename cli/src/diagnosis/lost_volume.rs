@@ -77,5 +77,5 @@ fn cause(object: &Value, node: &str) -> Cause {
     .remedy(
         "Start the host. If it is lost, recover the volumes from their backups, as root on a control plane.",
     );
-    Cause { command: Some(format!("wladm volume recover {}", crate::terminal::quote(node))), ..cause }
+    Cause { command: Some(command!("wladm volume recover {}", node)), ..cause }
 }

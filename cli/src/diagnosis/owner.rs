@@ -27,7 +27,7 @@ pub(super) fn workload(facts: &Facts, pod: &Value) -> Option<String> {
 /// Suggests editing the pod's workload, if it has one.
 pub(super) fn edit(facts: &Facts, pod: &Value, cause: Cause) -> Cause {
     match workload(facts, pod) {
-        Some(target) => cause.command(&["edit", &target]),
+        Some(target) => cause.command(&command!("edit {}", target)),
         None => cause,
     }
 }

@@ -129,11 +129,11 @@ pub(super) fn explain(facts: &Facts, owner: &Value, error: &str) -> Cause {
         )
         .evidence(error)
         .remedy("Create it, or correct serviceAccountName.")
-        .command(&["create", "serviceaccount", name]);
+        .command(&command!("create serviceaccount {}", name));
     }
     let other = ("", "CreateRejected", "the API server rejects what its controller creates", "", "");
     let (_, reason, message, remedy, command) =
         REJECTIONS.into_iter().find(|row| error.contains(row.0)).unwrap_or(other);
     let cause = Cause::new(owner, reason, message).evidence(error).remedy(remedy);
-    if command.is_empty() { cause } else { cause.command(&command.split(' ').collect::<Vec<_>>()) }
+    if command.is_empty() { cause } else { cause.command(command) }
 }

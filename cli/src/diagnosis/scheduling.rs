@@ -110,14 +110,11 @@ pub(super) fn causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
             &format!("scheduling gates hold it back: {}", gates.join(", ")),
         )
         .remedy("Check the controller that should remove the gates, or remove them yourself.")
-        .command(&[
-            "patch",
-            "pod",
+        .command(&command!(
+            "patch pod {} --type=merge -p {}",
             pod.name(),
-            "--type=merge",
-            "-p",
-            r#"{"spec":{"schedulingGates":null}}"#,
-        ]);
+            r#"{"spec":{"schedulingGates":null}}"#
+        ));
         return vec![cause];
     }
     let claims = claim::pod_causes(facts, pod);
@@ -207,7 +204,7 @@ fn unschedulable(facts: &Facts, pod: &Value, message: &str) -> Cause {
         }
         "Cordoned" => {
             let node = selected().find(|node| node["spec"]["unschedulable"] == true);
-            return cause.command(&["uncordon", node.map_or("NODE", Lookup::name)]);
+            return cause.command(&command!("uncordon {}", node.map_or("NODE", Lookup::name)));
         }
         _ => {}
     }
@@ -232,8 +229,7 @@ fn built_in_volume(facts: &Facts, pod: &Value, name: &str) -> Option<Cause> {
             cause.remedy("The node is not ready, so the data cannot move. Fix what its kubelet reports."),
         );
     }
-    // The API server has validated both names, so they need no quoting.
-    let command = Some(format!("wladm volume move {name} -n {}", claim.namespace()));
+    let command = Some(command!("wladm volume move {} -n {}", name, claim.namespace()));
     Some(Cause {
         command,
         ..cause.remedy("Let the pod run on that node, or move the volume as root on a control plane.")

@@ -139,7 +139,7 @@ fn alias(facts: &Facts, service: &Value) -> Option<Cause> {
         return None;
     };
     let cause = Cause::new(service, "ExternalName", &format!("its externalName {target} {problem}"));
-    Some(cause.remedy(remedy).command(&["edit", "service", service.name()]))
+    Some(cause.remedy(remedy).command(&command!("edit service {}", service.name())))
 }
 
 /// A Service without a selector finds the port in its EndpointSlices by its name and protocol.
@@ -178,7 +178,7 @@ fn several_applications(service: &Value, ports: &[&Value], pods: &[&Value]) -> O
 pub(super) fn too_wide(service: &Value) -> Cause {
     Cause::new(service, "SelectorTooWide", &format!("its selector {} matches the pods of several applications", pairs(service.at("spec.selector"))))
         .remedy("Unless all of them serve the same requests, add a label to the selector that only the right pods have.")
-        .command(&["edit", "service", service.name()])
+        .command(&command!("edit service {}", service.name()))
 }
 
 /// The checks that fail on the nodes of a Service's pods. They are suspicions, since some endpoints are ready.
@@ -205,13 +205,13 @@ fn no_pods(facts: &Facts, service: &Value) -> Vec<Cause> {
         }
         let cause =
             Cause::new(owner, "ScaledToZero", "the workload behind it is scaled to 0").remedy("Scale it up.");
-        let cause = cause.command(&["scale", &Reference::to(owner).to_string(), "--replicas=1"]);
+        let cause = cause.command(&command!("scale {} --replicas=1", Reference::to(owner)));
         return Finding::new("", vec![cause]).attributed_to(service);
     }
     let message = format!("its selector {} matches no running pod", pairs(service.at("spec.selector")));
     let mut cause = Cause::new(service, "SelectorMatchesNothing", &message)
         .remedy("Make the selector match the labels of pods in the Service's namespace.")
-        .command(&["get", "pods", "--show-labels"]);
+        .command("get pods --show-labels");
     let (key, _) = selector[0];
     let near = facts.list("Pod", namespace, key).unwrap_or_default().iter().filter(|pod| pod::is_active(pod));
     let near = near.map(|pod| {
@@ -257,7 +257,7 @@ fn target_ports(service: &Value, ports: &[&Value], pods: &[&Value]) -> Vec<Cause
             continue;
         };
         let cause = cause.evidence(&evidence);
-        causes.push(cause.command(&["edit", "service", service.name()]));
+        causes.push(cause.command(&command!("edit service {}", service.name())));
     }
     causes
 }

@@ -92,7 +92,7 @@ pub(super) fn placement(placement: &Value) -> Finding {
                 .remedy("Correct what the evidence names."),
             "NoClusters" => Cause::new(placement, "NoMember", "no member takes it")
                 .remedy("Compare the policy's clusters with the members.")
-                .command(&["get", "members", "--show-labels"]),
+                .command("get members --show-labels"),
             _ => Cause::waiting(placement, "it is not ready in all members"),
         };
         causes.push(cause.evidence(&quote_condition(ready)));
@@ -104,7 +104,7 @@ pub(super) fn placement(placement: &Value) -> Finding {
 fn no_policy(object: &Value) -> Cause {
     Cause::new(object, "NoPolicy", "no PlacementPolicy selects it")
         .remedy("Add it to the resources of a PlacementPolicy in its namespace.")
-        .command(&["get", "placementpolicies"])
+        .command("get placementpolicies")
 }
 
 fn in_member(placement: &Value, cluster: &Value) -> Option<Cause> {
@@ -121,7 +121,7 @@ fn in_member(placement: &Value, cluster: &Value) -> Option<Cause> {
             .remedy(
                 "Bring the member back. Divided replicas without claims move after the policy's toleration.",
             )
-            .command(&["describe", "members.federation.windlass.dev", name]),
+            .command(&command!("describe members.federation.windlass.dev {}", name)),
         "Pending" => Cause::waiting(placement, &format!("it has not reached {name} yet")),
         "Applied" if cluster.number("readyReplicas") < cluster.number("replicas") => {
             Cause::waiting(placement, &format!("not all its pods in {name} are ready"))

@@ -65,7 +65,7 @@ fn finalizer(facts: &Facts, object: &Value, index: usize, name: &str) -> Cause {
             let target = format!("{}/{}", object.group_kind().to_lowercase(), object.name());
             cause
                 .remedy("Check the controller that owns the finalizer. Remove it by hand only if that is gone for good: its cleanup is then skipped.")
-                .command(&["patch", &target, "--type=json", "-p", &patch.to_string()])
+                .command(&command!("patch {} --type=json -p {}", target, patch))
         }
     }
 }
@@ -96,7 +96,7 @@ fn namespace(facts: &Facts, namespace: &Value) -> Vec<Cause> {
             "NamespaceDeletionDiscoveryFailure" => {
                 Cause::new(namespace, "DiscoveryFailed", "an API group cannot be listed")
                     .remedy("Repair or delete the APIService that is not available.")
-                    .command(&["get", "apiservices"])
+                    .command("get apiservices")
             }
             _ => Cause::new(namespace, "DeletionFailed", "its contents cannot be deleted"),
         };

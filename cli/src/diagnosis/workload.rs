@@ -107,7 +107,7 @@ fn own_pods(facts: &Facts, owner: &Value, is_short: bool, is_updating: bool) -> 
         let mut cause =
             Cause::new(pod, "StuckRollout", "the update waits for a pod of the old template to become ready")
                 .remedy("Delete the pod; its replacement gets the current template.")
-                .command(&["delete", "pod", pod.name()]);
+                .command(&command!("delete pod {}", pod.name()));
         cause.chain.insert(0, Reference::to(owner));
         causes.push(cause);
     }
@@ -126,7 +126,7 @@ fn deployment(facts: &Facts, deployment: &Value, is_complete: bool) -> Vec<Cause
     let has_old_pods = deployment.number("status.replicas") > deployment.number("status.updatedReplicas");
     if deployment["spec"]["paused"] == true && (has_old_pods || (sets.is_some() && current.is_none())) {
         let cause = Cause::new(deployment, "Paused", "the rollout is paused").remedy("Resume it.");
-        causes.push(cause.command(&["rollout", "resume", &title]).severity(Severity::Final));
+        causes.push(cause.command(&command!("rollout resume {}", title)).severity(Severity::Final));
     }
     if sets.is_none() && deployment.is("ReplicaFailure") {
         causes.extend(rejection::owner_cause(facts, deployment));
@@ -138,7 +138,7 @@ fn deployment(facts: &Facts, deployment: &Value, is_complete: bool) -> Vec<Cause
     let is_overdue = progress["reason"] == "ProgressDeadlineExceeded";
     if !any_lasting(&causes) {
         let cause = Cause::new(deployment, "StuckRollout", "the rollout makes no progress");
-        causes.push(cause.command(&["rollout", "undo", &title]));
+        causes.push(cause.command(&command!("rollout undo {}", title)));
     }
     for cause in causes.iter_mut().filter(|cause| cause.severity >= Severity::Lasting) {
         cause.evidence.push(quote_condition(progress));

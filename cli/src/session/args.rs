@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::kuberc::PluginPolicy;
-use crate::terminal::quote;
 use crate::time::duration;
 
 /// Flags that choose or override parts of the kubeconfig.
@@ -113,9 +112,9 @@ impl ConnectionArgs {
         ];
 
         let mut command = if has_sudo { "sudo wlctl" } else { "wlctl" }.to_owned();
-        command.extend(
-            flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(value.as_ref()?)))),
-        );
+        command.extend(flags.iter().filter_map(|(name, value)| {
+            Some(format!(" --{name} {}", process::terminal::word(value.as_ref()?)))
+        }));
         command
     }
 }

@@ -15,6 +15,7 @@ pub mod kubeconfig;
 pub mod logging;
 pub mod series;
 pub mod server;
+pub mod terminal;
 pub mod tls;
 pub mod zpages;
 

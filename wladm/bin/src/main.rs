@@ -110,7 +110,7 @@ fn main() -> ExitCode {
     match locking::lock(&matches).and_then(|_lock| run(command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let message = format!("{error:#}");
+            let message = process::terminal::escape(&format!("{error:#}"));
             eprintln!(
                 "wladm: {}",
                 if is_about_other_cluster { message } else { suggestion::adapt(&message) }

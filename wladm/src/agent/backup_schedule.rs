@@ -21,10 +21,11 @@ use crate::backups::volumes::copies::{self, Retention};
 use crate::backups::volumes::{self, Transfers};
 use crate::backups::{annotations, save, store_binary};
 use crate::config::S3Config;
-use crate::health::backups::{Report, Series, annotation, printable};
+use crate::health::backups::{Report, Series, annotation};
 use crate::machine::ETC;
 use crate::node::host::Host;
 use crate::task::{self, HostWatch};
+use crate::terminal::excerpt;
 use crate::volume_move::backup_stop::BackupStop;
 
 /// Delay from the setup of a host to its first backup, unless the interval is shorter.
@@ -251,7 +252,7 @@ impl Runner {
         };
         let mut report = Report::new(due, policy.grace, failure.as_deref());
         report.retained =
-            self.retained.as_deref().filter(|_| host.cluster.config.backup.s3.is_some()).map(printable);
+            self.retained.as_deref().filter(|_| host.cluster.config.backup.s3.is_some()).map(excerpt);
         (Some(report), pause)
     }
 

@@ -47,10 +47,10 @@ pub enum ConfigCommand {
 /// Runs `wladm config`.
 pub async fn run(command: ConfigCommand) -> Result<()> {
     match command {
-        ConfigCommand::Defaults => print!("{}", ClusterConfig::default().to_yaml()?),
+        ConfigCommand::Defaults => std::print!("{}", ClusterConfig::default().to_yaml()?),
         ConfigCommand::Show => {
             let cluster = Host::open()?.cluster;
-            print!("{}{}", cluster.config.to_yaml()?, cluster.describe_defaults());
+            std::print!("{}{}", cluster.config.to_yaml()?, cluster.describe_defaults());
         }
         ConfigCommand::Apply { file, fleet, timeout } => {
             let config = file.as_deref().map(ConfigFile::load).transpose()?;
@@ -144,7 +144,8 @@ async fn ensure_nodes_can_follow(host: &Host, progress: &Progress) -> Result<()>
         );
         anyhow::ensure!(
             host.cluster.config.has_wireguard() || !node.is_unproved,
-            "{name} needs WireGuard if it is behind NAT. If it is not, run `wladm address allow {name} IP`"
+            "{name} needs WireGuard if it is behind NAT. If it is not, run `{allow}`",
+            allow = command!("wladm address allow {} IP", name)
         );
     }
     preflight::pod_network(host).report(progress)

@@ -204,16 +204,20 @@ async fn conflicts(client: &Client, host: &Host, has_node: bool) -> Result<Probl
             .push(format!("this token was made for another node than {}: give that with --name", own.name));
     } else if is_taken {
         problems.push(format!(
-            "the cluster has a node named {0}: choose another --name or, if this host replaces it, run \
-             `wladm node remove {0}` on a control plane. For a worker, the token of \
-             `wladm token create --node {0}` takes the node over with its pods",
-            own.name
+            "the cluster has a node named {}: choose another --name or, if this host replaces it, run \
+             `{remove}` on a control plane. For a worker, the token of \
+             `{create_token}` takes the node over with its pods",
+            own.name,
+            remove = command!("wladm node remove {}", own.name),
+            create_token = command!("wladm token create --node {}", own.name)
         ));
     } else if let Some(other) = host.cluster.store_members().find(|one| one.address == own.address) {
         problems.push(format!(
-            "{} is the address of the control plane {1}: if this host replaces it, run `wladm node remove {1}` \
+            "{} is the address of the control plane {}: if this host replaces it, run `{remove}` \
              on a control plane",
-            own.address, other.name
+            own.address,
+            other.name,
+            remove = command!("wladm node remove {}", other.name)
         ));
     } else if !own.control_plane && network::is_dns_name(&own.name) {
         let name = reserved::check_node_name(&host.cluster, &own.name).err();
@@ -285,9 +289,10 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
         let (claim, _) = claims::find(&host.connect().await?, &own.name).await?;
         ensure!(
             claim.is_none(),
-            "a worker has a certificate for the name {0}: choose another --name, or run `wladm node remove {0}` on \
+            "a worker has a certificate for the name {}: choose another --name, or run `{remove}` on \
              a control plane",
-            own.name
+            own.name,
+            remove = command!("wladm node remove {}", own.name)
         );
         if host.settings.witness {
             // A control plane that has just joined has yet to report.

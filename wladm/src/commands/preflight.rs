@@ -55,6 +55,11 @@ pub async fn run(args: PreflightArgs) -> Result<()> {
         }
     };
     drop(progress);
-    suggest!("{} ({}) is ready for `wladm {command}`.", host.machine.name, host.machine.address);
+    suggest!(
+        "{} ({}) is ready for `{next}`.",
+        host.machine.name,
+        host.machine.address,
+        next = command!("wladm {}", command)
+    );
     Ok(())
 }

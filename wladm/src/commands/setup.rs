@@ -135,9 +135,10 @@ impl HostArgs {
     pub(crate) fn ensure_same(&self, host: &Host) -> Result<()> {
         ensure!(
             self.address.iter().all(|given| host.addresses().any(|own| own == *given)),
-            "this host was set up with another --address: `wladm address change --address {}` moves it, with all \
+            "this host was set up with another --address: `{change}` moves it, with all \
              its data",
-            crate::text::comma_separated(&self.address)
+            change =
+                command!("wladm address change --address {}", crate::text::comma_separated(&self.address))
         );
         // A worker may need to rejoin before it can move.
         if let Some(problem) = address::diagnose(host)?.pop().filter(|_| host.machine.control_plane) {

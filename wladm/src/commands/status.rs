@@ -61,7 +61,10 @@ impl StatusArgs {
         let (faults, drift): (Vec<_>, Vec<_>) =
             differences.iter().partition(|one| one.severity == Severity::Fault);
         match self.output {
-            OutputFormat::Json => println!("{:#}", to_json(&member, &view, &differences)),
+            OutputFormat::Json => std::println!(
+                "{}",
+                process::terminal::escape_json(&format!("{:#}", to_json(&member, &view, &differences)))
+            ),
             // The cluster that a fenced host reaches is not its own.
             OutputFormat::Text if member.fence.is_some() => show_host(&host, &member),
             OutputFormat::Text => {

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::record::ClusterRecord;
 use crate::config::BuiltIn;
 use crate::node::host::Host;
-
-const MAX_MESSAGE_CHARS: usize = 1024;
+use crate::terminal::excerpt;
 
 /// The two schedules. They are independent, so that no volume can delay or fail a backup of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +71,7 @@ impl Report {
         Self {
             due,
             deadline: due.checked_add(grace).unwrap_or(Timestamp::MAX),
-            failure: failure.map(printable),
+            failure: failure.map(excerpt),
             retained: None,
         }
     }
@@ -86,7 +85,7 @@ pub(crate) fn problems(host: &Host, nodes: &[Node], now: Timestamp) -> Vec<Strin
             .filter(|_| series.is_written_by(&host.cluster, node.name()))?
             .get(&annotation(series))?;
         let state = match serde_json::from_str(text) {
-            Ok(Report { failure: Some(failure), .. }) => format!("failed: {}", printable(&failure)),
+            Ok(Report { failure: Some(failure), .. }) => format!("failed: {}", excerpt(&failure)),
             Ok(Report { due, deadline, .. }) if deadline < now => {
                 format!("is overdue since {due:.0}: see the agent's log there")
             }
@@ -103,7 +102,7 @@ pub(crate) fn retention_notes(cluster: &ClusterRecord, node: &Node) -> Vec<Strin
     let note = |series: Series| {
         let report: Report =
             serde_json::from_str(node.metadata.annotations.as_ref()?.get(&annotation(series))?).ok()?;
-        let why = printable(&report.retained?);
+        let why = excerpt(&report.retained?);
         Some(format!(
             "expired archives of {} stay in the bucket unless a lifecycle rule removes them: {why}",
             node.name()
@@ -114,11 +113,6 @@ pub(crate) fn retention_notes(cluster: &ClusterRecord, node: &Node) -> Vec<Strin
         .filter(|series| series.is_written_by(cluster, node.name()))
         .filter_map(note)
         .collect()
-}
-
-/// Bounds a message from another host, and makes it safe for a terminal.
-pub(crate) fn printable(text: &str) -> String {
-    text.chars().take(MAX_MESSAGE_CHARS).map(|one| if one.is_control() { ' ' } else { one }).collect()
 }
 
 /// The name of the annotation with the series' [`Report`].
@@ -144,7 +138,10 @@ mod tests {
         };
         assert_eq!(found(&host, "cp1", None, 60), "");
         assert!(found(&host, "cp1", None, 61).contains("overdue since 1970-01-01T00:00:00Z"));
-        assert_eq!(found(&host, "cp1", Some("no\nspace"), 0), "the scheduled backup of cp1 failed: no space");
+        assert_eq!(
+            found(&host, "cp1", Some("no\nspace"), 0),
+            "the scheduled backup of cp1 failed: no\\nspace"
+        );
         assert_eq!(found(&host, "worker1", Some("no space"), 61), "");
         host.cluster.config.disable.insert(BuiltIn::Backups);
         assert_eq!(found(&host, "cp1", Some("no space"), 61), "");

@@ -68,7 +68,7 @@ impl Holder {
 /// Safe for a terminal, whichever host wrote it.
 impl fmt::Display for Holder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:.MAX_DESCRIPTION_CHARS$}", self.description.replace(char::is_control, " "))
+        write!(formatter, "{:.MAX_DESCRIPTION_CHARS$}", crate::terminal::excerpt(&self.description))
     }
 }
 

@@ -225,9 +225,9 @@ pub(crate) async fn run(command: &mut Command) -> Result<String> {
 pub(crate) async fn relay(stderr: impl AsyncRead + Unpin, prefix: &str) -> Option<String> {
     let (mut lines, mut error) = (BufReader::new(stderr).split(b'\n'), Vec::new());
     while let Ok(Some(line)) = lines.next_segment().await {
-        let line = String::from_utf8_lossy(&line).replace(char::is_control, "");
+        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
         match line.strip_prefix("wladm: ") {
-            None if error.is_empty() => drop(writeln!(std::io::stderr(), "{prefix}{line}")),
+            None if error.is_empty() => crate::terminal::note(&format!("{prefix}{line}")),
             first if error.len() < MAX_ERROR_LINES => error.push(first.unwrap_or(&line).to_owned()),
             _ => {}
         }

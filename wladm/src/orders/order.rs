@@ -60,7 +60,7 @@ impl Order {
 
     /// Writes the host's report.
     pub(crate) async fn report(&self, host: &Host, client: &Client, state: &State) -> Result<()> {
-        let report = serde_json::to_string(&Report { order: self.id.clone(), state: state.printable() })?;
+        let report = serde_json::to_string(&Report { order: self.id.clone(), state: state.abridged() })?;
         if host.settings.witness {
             return crate::cluster::witness::annotate(client, &self.host, ANNOTATION, &report).await;
         }
@@ -73,13 +73,13 @@ impl Order {
     pub(crate) fn state(&self, node: &Node) -> Option<State> {
         let report: Report =
             serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()?;
-        (report.order == self.id).then(|| report.state.printable())
+        (report.order == self.id).then(|| report.state.abridged())
     }
 }
 
 impl State {
-    /// Bounds a message, and keeps a worker's escape sequences from the administrator's terminal.
-    fn printable(&self) -> Self {
+    /// Bounds a message.
+    fn abridged(&self) -> Self {
         let Self::Failed(message) = self else { return self.clone() };
         let mut lines = Vec::from_iter(message.lines());
         if lines.len() > MAX_MESSAGE_LINES {
@@ -87,9 +87,7 @@ impl State {
             lines.drain(MAX_MESSAGE_LINES / 2..lines.len() - MAX_MESSAGE_LINES / 2);
         }
         let message = lines.join("\n");
-        Self::Failed(
-            message.chars().filter(|c| *c == '\n' || !c.is_control()).take(MAX_MESSAGE_CHARS).collect(),
-        )
+        Self::Failed(message.chars().take(MAX_MESSAGE_CHARS).collect())
     }
 }
 
@@ -148,7 +146,7 @@ mod tests {
         assert_eq!([state("{"), state(r#"{"order": "b", "state": "Running"}"#)], [None, None]);
         assert_eq!(
             state(r#"{"order": "a", "state": {"Failed": "x\u001by"}}"#),
-            Some(State::Failed("xy".into()))
+            Some(State::Failed("x\u{1b}y".into()))
         );
     }
 }

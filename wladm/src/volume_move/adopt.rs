@@ -112,7 +112,8 @@ impl Adoption {
         // Its pods might run on, and would not be replaced.
         ensure!(
             survey.silence(home) != Some(&Silence::NotReady),
-            "{home}, the volume's node, is not Ready: start it or, if it is gone, run `wladm node remove {home} --force` here"
+            "{home}, the volume's node, is not Ready: start it or, if it is gone, run `{remove}` here",
+            remove = command!("wladm node remove {} --force", home)
         );
         ensure!(
             self.force || !survey.needs_force(volume, node),

@@ -112,8 +112,9 @@ pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> 
 
         if let Some(earlier) = unready_predecessor(&set, pod, &others) {
             bail!(
-                "{} would not be replaced until {earlier} is ready: see `wlctl -n {namespace} get pods`",
-                pod.key()
+                "{} would not be replaced until {earlier} is ready: see `{get}`",
+                pod.key(),
+                get = command!("wlctl -n {} get pods", namespace)
             );
         }
     }

@@ -102,8 +102,9 @@ pub(super) async fn ensure_replaced(
         let ready = new.iter().filter(|pod| eviction::is_healthy(pod)).count();
         ensure!(
             ready >= wanted,
-            "{} has no ready replacement: see `wlctl -n {namespace} get pods`",
-            old[0].key()
+            "{} has no ready replacement: see `{get}`",
+            old[0].key(),
+            get = command!("wlctl -n {} get pods", namespace)
         );
     }
     Ok(())

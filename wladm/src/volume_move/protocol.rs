@@ -22,7 +22,7 @@ use super::steps::Step;
 use crate::backups::volumes::transfer::{MOVE_INVITATION, Transfers};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster;
-use crate::health::backups::printable;
+use crate::terminal::excerpt;
 
 pub(super) const HEADER_BYTES: usize = size_of::<u32>();
 /// Set in the length of a frame that only reports progress, since its data has bypassed the coordinator.
@@ -177,7 +177,7 @@ async fn relay<T: DeserializeOwned>(
         forward(&mut input, out, bytes).await.with_context(lost)?;
         let result: Result<T, String> =
             serde_json::from_slice(&read_frame(&mut input).await.with_context(lost)?)?;
-        Ok(result.map_err(|why| anyhow!("{node}: {}", printable(&why))))
+        Ok(result.map_err(|why| anyhow!("{node}: {}", excerpt(&why))))
     };
     let unready = async {
         loop {

@@ -114,18 +114,22 @@ fn check(facts: &Facts, object: &Value, severity: &dyn Fn(&Named<'_>) -> Option<
 fn missing(facts: &Facts, object: &Value, named: &Named<'_>) -> Cause {
     let Named { name, namespace, .. } = *named;
     let kind = named.short_kind();
-    let literal = format!("--from-literal={}=VALUE", named.keys.first().unwrap_or(&"KEY"));
+    let key = named.keys.first().unwrap_or(&"KEY");
     let (reason, command) = match kind {
         "Secret" if named.row.path.contains("tls.") => {
-            ("MissingSecret", vec!["create", "secret", "tls", name, "--cert=FILE", "--key=FILE"])
+            ("MissingSecret", command!("create secret tls {} --cert=FILE --key=FILE", name))
         }
-        "Secret" if named.row.path == "imagePullSecrets" => ("MissingSecret", Vec::new()),
-        "Secret" => ("MissingSecret", vec!["create", "secret", "generic", name, &literal]),
-        "ConfigMap" => ("MissingConfigMap", vec!["create", "configmap", name, &literal]),
-        "ServiceAccount" => ("MissingServiceAccount", vec!["create", "serviceaccount", name]),
-        "PersistentVolumeClaim" => ("MissingClaim", Vec::new()),
-        _ if object["kind"] == "HorizontalPodAutoscaler" => ("ScaleTarget", Vec::new()),
-        _ => ("MissingReference", Vec::new()),
+        "Secret" if named.row.path == "imagePullSecrets" => ("MissingSecret", String::new()),
+        "Secret" => {
+            ("MissingSecret", command!("create secret generic {} --from-literal={}=VALUE", name, key))
+        }
+        "ConfigMap" => {
+            ("MissingConfigMap", command!("create configmap {} --from-literal={}=VALUE", name, key))
+        }
+        "ServiceAccount" => ("MissingServiceAccount", command!("create serviceaccount {}", name)),
+        "PersistentVolumeClaim" => ("MissingClaim", String::new()),
+        _ if object["kind"] == "HorizontalPodAutoscaler" => ("ScaleTarget", String::new()),
+        _ => ("MissingReference", String::new()),
     };
 
     let is_local = namespace == object.namespace();
@@ -174,7 +178,7 @@ fn defects(facts: &Facts, object: &Value, named: &Named<'_>, target: &Value) -> 
         Cause::new(object, "MissingKey", &format!("{kind} {name:?} has no key {key:?}"))
             .evidence(&format!("its keys are {}", quote_names(keys(target))))
             .remedy("Add the key, or correct the reference.")
-            .command(&["edit", &kind.to_lowercase(), name])
+            .command(&command!("edit {} {}", kind.to_lowercase(), name))
     };
     absent.into_iter().map(cause).collect()
 }
@@ -191,6 +195,6 @@ fn not_selecting(pod: &Value, service: &Value) -> Option<Cause> {
     )
     .evidence(&format!("they differ in the label {key}"))
     .remedy("Make the selector match the pod's labels.")
-    .command(&["edit", "service", service.name()]);
+    .command(&command!("edit service {}", service.name()));
     Finding::new("", vec![cause]).attributed_to(pod).pop().filter(|_| pod["kind"] == "Pod")
 }

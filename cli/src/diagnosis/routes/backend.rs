@@ -43,7 +43,7 @@ pub(super) fn causes(
                     None => "Create it, or correct the backend.".to_owned(),
                 };
                 let cause = Cause::new(route, "MissingBackend", &format!("Service {name:?} does not exist"));
-                vec![cause.remedy(&remedy).command(&["get", "services"])]
+                vec![cause.remedy(&remedy).command("get services")]
             }
         }
     });
@@ -69,7 +69,7 @@ fn through(facts: &Facts, route: &Value, found: &Value, ports: &[&Value], client
             Cause::new(route, "MissingBackend", &format!("Service {:?} has no port {port}", found.name()))
                 .evidence(&format!("its ports are {}", quote_names(names.iter().map(|name| name.trim()))))
                 .remedy("Name one of the Service's ports, not its targetPort.")
-                .command(&["edit", &route.text("kind").to_lowercase(), route.name()])
+                .command(&command!("edit {} {}", route.text("kind").to_lowercase(), route.name()))
         },
     )));
     causes

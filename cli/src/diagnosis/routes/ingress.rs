@@ -91,7 +91,7 @@ fn no_address(facts: &Facts, ingress: &Value, is_built_in: bool) -> Cause {
             .remedy("Check that it has a class, and that a controller runs for the class.")
             .severity(Severity::Suspected)
     };
-    cause.evidence(&facts.existing(CLASS)).command(&["edit", "ingress", ingress.name()])
+    cause.evidence(&facts.existing(CLASS)).command(&command!("edit ingress {}", ingress.name()))
 }
 
 /// Another controller's latest warning since the Ingress last changed. No event says that one is solved, so it is only
@@ -103,7 +103,7 @@ fn warning(facts: &Facts, ingress: &Value) -> Option<Cause> {
     (event["type"] == "Warning").then(|| {
         Cause::new(ingress, "Warning", "its controller has reported a problem")
             .evidence(&quote_event(event))
-            .command(&["describe", "ingress", ingress.name()])
+            .command(&command!("describe ingress {}", ingress.name()))
             .severity(Severity::Suspected)
     })
 }

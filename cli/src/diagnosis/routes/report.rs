@@ -98,7 +98,9 @@ pub(super) fn add_problems(facts: &Facts, route: &Value, ingress: &Value, causes
         };
         let cause = Cause::new(route, reason, message).evidence("the ingress reports this").remedy(remedy);
         causes.push(
-            cause.command(&["edit", &route.text("kind").to_lowercase(), route.name()]).severity(severity),
+            cause
+                .command(&command!("edit {} {}", route.text("kind").to_lowercase(), route.name()))
+                .severity(severity),
         );
     }
 }

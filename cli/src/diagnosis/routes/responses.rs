@@ -171,8 +171,11 @@ impl<'a> Streak<'a> {
         }
 
         if let Some(remedy) = self.remedy() {
-            cause =
-                cause.remedy(&remedy).command(&["edit", &route.text("kind").to_lowercase(), route.name()]);
+            cause = cause.remedy(&remedy).command(&command!(
+                "edit {} {}",
+                route.text("kind").to_lowercase(),
+                route.name()
+            ));
         }
         if let Some((service, pod)) = self.service.zip(self.pod()).filter(|_| last.has("endpoint")) {
             cause.chain.extend([service, pod].map(Reference::to));

@@ -20,7 +20,7 @@ pub(super) fn unpublished(subject: Subject<'_>, line: &str) -> Option<Cause> {
     (spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"] != true).then(|| {
         Cause::new(pod, "PeersUnpublished", "the pods look each other up, but only ready ones have a name")
             .remedy("Set publishNotReadyAddresses in the headless Service.")
-            .command(&["edit", "service", name])
+            .command(&command!("edit service {}", name))
     })
 }
 

@@ -103,7 +103,7 @@ fn no_local_endpoint(facts: &Facts, service: &Value, client: Client<'_>) -> Opti
         "its internalTrafficPolicy is Local, and the client's node has none of its pods",
     )
     .remedy("Set internalTrafficPolicy to Cluster, or run a pod on every node.")
-    .command(&["edit", "service", service.name()]);
+    .command(&command!("edit service {}", service.name()));
     pods.iter().all(|pod| !pod.is("Ready") || pod["spec"]["nodeName"] != node).then_some(cause)
 }
 
@@ -306,10 +306,13 @@ impl Connection<'_> {
             return Some(cause.remedy(remedy).severity(Severity::Suspected));
         }
         self.facts.note_unchecked(&format!(
-            "whether {} admits the client; try `wlctl -n {} why service/{} --from POD`",
+            "whether {} admits the client; try `{why}`",
             isolation.title(),
-            self.service.namespace(),
-            self.service.name()
+            why = command!(
+                "wlctl -n {} why service/{} --from POD",
+                self.service.namespace(),
+                self.service.name()
+            )
         ));
         None
     }

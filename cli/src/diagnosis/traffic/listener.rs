@@ -109,7 +109,7 @@ pub(super) fn cause(facts: &Facts, service: &Value, pod: &Value, port: Port<'_>)
     let to_other_port = |cause: Cause| {
         cause
             .remedy("Set the Service's targetPort and protocol to what the pod listens on, or narrow its selector if this is another application's pod.")
-            .command(&["edit", "service", service.name()])
+            .command(&command!("edit service {}", service.name()))
     };
     let to_wildcard = format!("Make the application listen on {}.", wildcards(pod, Some(service)));
     let cause = match state {
@@ -133,7 +133,7 @@ pub(super) fn cause(facts: &Facts, service: &Value, pod: &Value, port: Port<'_>)
         }
         _ => {
             let log_source = Some(LogSource::of(pod, pod["spec"]["containers"][0].text("name"), false));
-            Cause { log_source, ..silent.command(&["logs", pod.name(), "--all-containers"]) }
+            Cause { log_source, ..silent.command(&command!("logs {} --all-containers", pod.name())) }
         }
     };
     let is_new = pod.items("status.containerStatuses").iter().any(|status| {

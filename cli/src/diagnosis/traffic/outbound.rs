@@ -96,7 +96,7 @@ fn to_service(facts: &Facts, pod: &Value, service: &Value, number: Option<i64>) 
             format!("the pod calls port {number} of Service {:?}, which has no such port", service.name());
         let cause = Cause::new(service, "ServicePort", &message)
             .remedy("Call the Service's port, which may differ from its targetPort.")
-            .command(&["get", "service", service.name()]);
+            .command(&command!("get service {}", service.name()));
         return Finding::new("", vec![cause]).attributed_to(pod);
     }
 

@@ -95,8 +95,8 @@ impl<'a> Isolation<'a> {
         cause.evidence.extend(rules.take(MAX_QUOTED_RULES));
         // A rule added to a namespace's default denial would open all its pods.
         match self.policies.iter().find(|policy| !selector(policy.at("spec.podSelector")).is_empty()) {
-            Some(policy) => cause.command(&["edit", "networkpolicy", policy.name()]),
-            None => cause.command(&["describe", "networkpolicies"]),
+            Some(policy) => cause.command(&command!("edit networkpolicy {}", policy.name())),
+            None => cause.command("describe networkpolicies"),
         }
     }
 }

@@ -38,7 +38,8 @@ pub(super) fn check(
         };
         bail!(
             "{node} has not proved that it has the address {address}: seen from a control plane, TCP port {PORT} there \
-             {cause}. Open that port, or run `wladm address allow {node} {address}` on a control plane, and try again"
+             {cause}. Open that port, or run `{allow}` on a control plane, and try again",
+            allow = command!("wladm address allow {} {}", node, address)
         );
     }
     Ok(())

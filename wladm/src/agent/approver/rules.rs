@@ -48,7 +48,8 @@ pub(super) fn joining(
     ensure!(
         is_holder || scope == NodeScope::ThisNode,
         "the name {name} is taken. If this host is that node or replaces it, join with the command that \
-         `wladm token create --node {name}` prints on a control plane; otherwise choose another --name"
+         `{create_token}` prints on a control plane; otherwise choose another --name",
+        create_token = command!("wladm token create --node {}", name)
     );
     Ok(())
 }
@@ -106,8 +107,9 @@ pub(super) fn one_per_family(node: &str, unproved: &[IpAddr]) -> Result<()> {
 
 fn moved(node: &str, own: &IpAddr, address: &IpAddr) -> anyhow::Error {
     anyhow!(
-        "{node} has the address {own}, not {address}; to let it move, run `wladm address allow {node} {address}` on a \
-         control plane"
+        "{node} has the address {own}, not {address}; to let it move, run `{allow}` on a \
+         control plane",
+        allow = command!("wladm address allow {} {}", node, address)
     )
 }
 
@@ -123,7 +125,10 @@ pub(super) fn unclaimed(request: &Request, nodes: &[NodeIdentity], claims: &[Cla
 
 fn ensure_free(holder: Option<(&str, String)>) -> Result<()> {
     if let Some((other, name)) = holder {
-        bail!("{name} belongs to the node {other}; if that is gone, run `wladm node remove {other}`");
+        bail!(
+            "{name} belongs to the node {other}; if that is gone, run `{remove}`",
+            remove = command!("wladm node remove {}", other)
+        );
     }
     Ok(())
 }

@@ -153,9 +153,9 @@ pub(crate) fn ensure_identity(host: &Host) -> Result<()> {
     let is_valid = |leaf: Leaf| leaf.chain(host).is_ok_and(|chain| Timestamp::now() <= chain[0].not_after);
     ensure!(
         own.is_some_and(is_valid),
-        "{KUBELET_CLIENT}.crt is expired or unreadable: run `wladm token create --node {}` on a control plane, and \
+        "{KUBELET_CLIENT}.crt is expired or unreadable: run `{create_token}` on a control plane, and \
          the command that it prints on this host",
-        host.machine.name
+        create_token = command!("wladm token create --node {}", host.machine.name)
     );
     Ok(())
 }

@@ -7,7 +7,7 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{IsTerminal, Write, stderr};
+use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -231,8 +231,7 @@ fn warn(text: &str) {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::warn!("{text}");
     } else {
-        let clear_progress = if stderr().is_terminal() { "\r\x1b[K" } else { "" };
-        let _ = writeln!(stderr(), "{clear_progress}warning: {text}");
+        crate::terminal::note(&format!("warning: {text}"));
     }
 }
 

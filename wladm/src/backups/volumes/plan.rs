@@ -43,7 +43,10 @@ impl VolumeArgs {
         let Some(wanted) = wanted.filter(|node| *node != current && !self.claim.is_empty()) else {
             return Ok(current);
         };
-        let if_lost = format!("if that host is lost, run `wladm node remove {current} --force`");
+        let if_lost = format!(
+            "if that host is lost, run `{remove}`",
+            remove = command!("wladm node remove {} --force", current)
+        );
         if let Home::UsedBy(pod) = home {
             anyhow::bail!("the pod {pod} uses it on {current}: scale its workload down, or, {if_lost}");
         }

@@ -16,8 +16,8 @@ use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkWriter};
 use super::{Consistency, Entry, Outcome, read_sections};
 use crate::backups::archive::Archive;
-use crate::health::backups::printable;
 use crate::suggestion::suggest;
+use crate::terminal::excerpt;
 
 /// Restores the selected volumes, and prints a line for each. One that fails does not stop the others. Blocks.
 pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &VolumeArgs) -> Result<()> {
@@ -43,7 +43,7 @@ pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &Vo
             failures += 1;
             format!("NOT RESTORED: {error:#}")
         });
-        suggest!("{}: {}", entry.volume.label(), result.replace(char::is_control, " "));
+        suggest!("{}: {}", entry.volume.label(), process::terminal::escape_line(&result));
     })?;
     ensure!(failures == 0, "{failures} of the volumes could not be restored");
     Ok(())
@@ -115,7 +115,7 @@ fn restore(
 pub(crate) fn inconsistency(entry: &Entry) -> String {
     match entry.consistency() {
         Some(Consistency::MayBeInconsistent(why)) => {
-            format!("; WARNING: this copy may be inconsistent ({}), so check the data", printable(&why))
+            format!("; WARNING: this copy may be inconsistent ({}), so check the data", excerpt(&why))
         }
         Some(Consistency::Consistent) | None => String::new(),
     }

@@ -16,7 +16,7 @@ use super::tree::Stats;
 use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, write_line};
 use crate::backups::reserve::Reserve;
-use crate::health::backups::printable;
+use crate::terminal::excerpt;
 
 /// Where a backup gets the volumes.
 pub(crate) struct Source {
@@ -77,7 +77,7 @@ pub(crate) fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Resu
             let outcome = match fetched {
                 None => Outcome::Foreign,
                 Some(Ok(stats)) => Outcome::Saved(pause.record(volume, group, stats)),
-                Some(Err(error)) => Outcome::Failed(printable(&format!("{error:#}"))),
+                Some(Err(error)) => Outcome::Failed(excerpt(&format!("{error:#}"))),
             };
             write_line(out, &outcome)?;
         }

@@ -40,10 +40,10 @@ use super::wire::{read_line, write_line};
 use crate::backups::annotations::annotate;
 use crate::cluster::revocations::{self, Revocation};
 use crate::config::BackupConfig;
-use crate::health::backups::printable;
 use crate::machine::LOCAL_API;
 use crate::node::host::Host;
 use crate::node::leaves;
+use crate::terminal::excerpt;
 use crate::{cluster, files};
 
 /// The Node annotation, whose value is `CONTROL-PLANE/NONCE`. A new protocol gets a new name.
@@ -240,7 +240,7 @@ pub(super) fn respond<T: Serialize>(connection: &mut Connection, result: Result<
 /// Reads the agent's response.
 pub(super) fn response<T: DeserializeOwned>(connection: &mut Connection) -> Result<T> {
     let response: Result<T, String> = read_line(connection).context("the agent did not respond")?;
-    response.map_err(|why| anyhow!(printable(&why)))
+    response.map_err(|why| anyhow!(excerpt(&why)))
 }
 
 /// Presents the invitation at the first of `addresses` that completes a handshake.

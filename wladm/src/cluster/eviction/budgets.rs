@@ -80,7 +80,11 @@ impl fmt::Display for Obstacle {
         };
 
         let Key { namespace, name } = budget;
-        write!(formatter, "the disruption budget {budget} {why}: see `wlctl -n {namespace} get pdb {name}`")
+        write!(
+            formatter,
+            "the disruption budget {budget} {why}: see `{get}`",
+            get = command!("wlctl -n {} get pdb {}", namespace, name)
+        )
     }
 }
 

@@ -1,6 +1,7 @@
 //! Shows what the agents have recorded about add-ons.
 
 use anyhow::{Result, ensure};
+use process::terminal::escape_line;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::addons::directory::{Listing, ROOT};
@@ -118,7 +119,7 @@ impl Report {
     }
 
     fn add_row(&mut self, host: &str, file: &str, state: &str) {
-        self.rows.push([host, file, state].map(one_line));
+        self.rows.push([host, file, state].map(escape_line));
     }
 
     fn add_pending(&mut self, host: &str, file: &str, state: &str) {
@@ -127,7 +128,7 @@ impl Report {
     }
 
     fn add_problem(&mut self, host: &str, file: &str, error: &str) {
-        self.problems.push(one_line(&format!("{file} on {host}: {error}")));
+        self.problems.push(escape_line(&format!("{file} on {host}: {error}")));
     }
 
     fn print(&self) {
@@ -143,8 +144,4 @@ fn abridged(names: &[String]) -> String {
         (all, []) => all.join(", "),
         (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
     }
-}
-
-fn one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

@@ -178,7 +178,7 @@ pub async fn run() -> Result<()> {
     }
 
     // A login script may have printed something without a newline.
-    println!("\n{}", respond(request, has_model, input, timeout).await?);
+    std::println!("\n{}", respond(request, has_model, input, timeout).await?);
     Ok(())
 }
 

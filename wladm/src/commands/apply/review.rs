@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use process::terminal::escape_line;
 
 use super::execute::in_parallel;
 use super::hosts::Hosts;
@@ -36,7 +37,7 @@ impl Review {
                 .extend(step.interruptions(file, observed).iter().map(|what| format!("Interrupts {what}.")));
 
             lines.push(format!("{number:>3}. {step}"));
-            lines.extend(details.iter().map(|detail| format!("     {}", printable(detail))));
+            lines.extend(details.iter().map(|detail| format!("     {}", escape_line(detail))));
         }
 
         let basis =
@@ -93,9 +94,10 @@ pub(super) async fn check_values(
 
     let mut problems = Vec::new();
     for (name, findings) in all {
-        findings.notes.iter().for_each(|note| println!("On {name}: {}", printable(note)));
-        findings.warnings.iter().for_each(|warning| suggest!("Warning: on {name}: {}", printable(warning)));
-        problems.extend(findings.problems.iter().map(|problem| format!("on {name}: {}", printable(problem))));
+        findings.notes.iter().for_each(|note| println!("On {name}: {}", escape_line(note)));
+        findings.warnings.iter().for_each(|warning| suggest!("Warning: on {name}: {}", escape_line(warning)));
+        problems
+            .extend(findings.problems.iter().map(|problem| format!("on {name}: {}", escape_line(problem))));
     }
     preflight::report(&problems)
 }
@@ -110,7 +112,7 @@ pub(super) async fn ensure_first_run(
         let request = Request::FindData(first_run::data_directories(&file.config, host));
         let found: Option<Vec<PathBuf>> =
             hosts.call(host, request).await.with_context(|| host.name.clone())?;
-        let describe = |path: &PathBuf| printable(&format!("{} has data in {}", host.name, path.display()));
+        let describe = |path: &PathBuf| escape_line(&format!("{} has data in {}", host.name, path.display()));
         anyhow::Ok(Vec::from_iter(found.iter().flatten().map(describe)))
     };
 
@@ -128,8 +130,4 @@ pub(super) async fn ensure_first_run(
 
 fn reachable<'a>(file: &'a ClusterFile, observed: &Observed) -> impl Iterator<Item = &'a HostSpec> {
     file.hosts.iter().filter(|host| host.state == State::Present && !observed.is_unreachable(&host.name))
-}
-
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

@@ -263,7 +263,7 @@ fn as_root(script: &str, has_password: bool) -> String {
 
 impl std::fmt::Display for Unreachable {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "cannot log in; run `ssh {}` to see why", self.0)
+        write!(formatter, "cannot log in; run `{}` to see why", command!("ssh {}", self.0))
     }
 }
 

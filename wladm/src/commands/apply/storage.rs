@@ -65,9 +65,8 @@ fn ensure_replicas_serve(node: &str, pods: &[Pod]) -> Result<()> {
 
     let Some(pod) = stopping.difference(&serving).find_map(|owner| unready.get(owner)) else { return Ok(()) };
     bail!(
-        "{node} has the last ready replica of a workload: see `wlctl -n {} why pod/{}`",
-        pod.namespace(),
-        pod.name()
+        "{node} has the last ready replica of a workload: see `{why}`",
+        why = command!("wlctl -n {} why pod/{}", pod.namespace(), pod.name())
     )
 }
 
@@ -130,9 +129,8 @@ async fn wait_for_pods(host: &Host, stopped: &[Pod], progress: &mut Progress) ->
         for pod in pods.iter().filter(|pod| stopped.iter().any(|old| old.uid() == pod.uid())) {
             ensure!(
                 eviction::is_healthy(pod) || eviction::is_finished(pod) || pod.is_terminating(),
-                "a pod is not ready: see `wlctl -n {} why pod/{}`",
-                pod.namespace(),
-                pod.name()
+                "a pod is not ready: see `{why}`",
+                why = command!("wlctl -n {} why pod/{}", pod.namespace(), pod.name())
             );
         }
         Ok(())

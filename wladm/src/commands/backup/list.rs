@@ -11,8 +11,9 @@ use crate::backups::s3::Bucket;
 use crate::backups::volumes::copies::{self, Index};
 use crate::backups::{archive, space};
 use crate::config::{BuiltIn, S3Url};
-use crate::health::backups::{Series, printable};
+use crate::health::backups::Series;
 use crate::node::host::Host;
+use crate::terminal::excerpt;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Row {
@@ -106,14 +107,9 @@ fn print(mut rows: Vec<Row>, place: &str) {
     for Row { origin, location, size, volumes } in rows {
         let (created, reason) =
             origin.map_or(("-".into(), "-".into()), |(time, reason)| (format!("{time:.0}"), reason));
-        println!(
-            "{created:<22}{:<21}{:>10}  {}",
-            printable(&reason),
-            space::display(size),
-            printable(&location)
-        );
+        println!("{created:<22}{:<21}{:>10}  {}", excerpt(&reason), space::display(size), excerpt(&location));
         // Standard output keeps one line for each archive, for scripts.
-        volumes.iter().for_each(|line| eprintln!("  {}", printable(line)));
+        volumes.iter().for_each(|line| eprintln!("  {}", excerpt(line)));
     }
 }
 

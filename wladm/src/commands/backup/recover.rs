@@ -19,10 +19,10 @@ use crate::backups::volumes::restore::inconsistency;
 use crate::backups::volumes::volume::{self, Volume};
 use crate::backups::volumes::{Transfers, read_sections};
 use crate::commands::prompt;
-use crate::health::backups::printable;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
+use crate::terminal::excerpt;
 use crate::text::age;
 use crate::volume_move::failover::{Failover, Group, Stranded};
 
@@ -105,9 +105,10 @@ impl Recovery {
         }
         ensure!(failed.is_empty(), "not recovered: {}", volume::names(&failed));
         suggest!(
-            "If {0} returns, its copies are kept, and no pod uses them. If it is gone, run `wladm node remove {0} --force`, \
+            "If {} returns, its copies are kept, and no pod uses them. If it is gone, run `{remove}`, \
              unless you have done so.",
-            args.node
+            args.node,
+            remove = command!("wladm node remove {} --force", args.node)
         );
         Ok(())
     }
@@ -237,7 +238,7 @@ impl Recovery {
     fn describe(&self, Located { archive, copy, .. }: Located<'_>) -> String {
         let state = copy
             .doubt()
-            .map_or("consistent".to_owned(), |why| format!("MAY BE INCONSISTENT: {}", printable(why)));
+            .map_or("consistent".to_owned(), |why| format!("MAY BE INCONSISTENT: {}", excerpt(why)));
         let name =
             self.args.archive.as_ref().map_or_else(|| archive.to_string(), |path| path.display().to_string());
         format!("{name}\n          {} old, {state}", age(archive.created, Timestamp::now()))
@@ -255,8 +256,9 @@ impl Recovery {
         match directory.predecessor(volume) {
             Some(Located { archive, .. }) => format!(
                 "{missing}. {archive} has an earlier claim of that name: to use that, remove {} and run \
-                 `wladm restore --volumes ARCHIVE --claim {label} --to-node NODE`",
-                self.args.node
+                 `{restore}`",
+                self.args.node,
+                restore = command!("wladm restore --volumes ARCHIVE --claim {} --to-node NODE", label)
             ),
             None => format!("{missing}. To start without the data, delete the claim and its pods"),
         }
@@ -342,7 +344,6 @@ impl Recovery {
 }
 
 fn report_failure(volume: &Volume, why: &str, failed: &mut Vec<Volume>) {
-    let why = why.replace(|character: char| character.is_control() && character != '\n', " ");
     suggest!("{}: NOT RECOVERED: {why}", volume.label());
     failed.push(volume.clone());
 }

@@ -83,8 +83,9 @@ impl SourceArgs {
             return Archive::open(location, identities);
         };
         let split = url.rsplit_once('/').filter(|(prefix, name)| *prefix != "s3:/" && !name.is_empty());
-        let (prefix, name) =
-            split.with_context(|| format!("name an archive that `wladm backup list {url}` shows"))?;
+        let (prefix, name) = split.with_context(|| {
+            format!("name an archive that `{backup}` shows", backup = command!("wladm backup list {}", url))
+        })?;
         self.ensure_identity(name)?;
         let bucket = self.s3.bucket(prefix.parse().map_err(|error| anyhow!("{url}: {error}"))?).await?;
         let failed = || format!("cannot download {url} to {} (TMPDIR)", download_directory().display());

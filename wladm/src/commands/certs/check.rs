@@ -30,8 +30,14 @@ pub(super) fn run() -> Result<()> {
             let command = rotation.command();
             match rotation.phase(&keys)? {
                 Phase::Idle => {}
-                Phase::Staged => suggest!("\nA rotation is under way; `wladm certs {command}` resumes it."),
-                Phase::Switched => suggest!("\nA rotation waits for `wladm certs {command} --finish`."),
+                Phase::Staged => suggest!(
+                    "\nA rotation is under way; `{certs}` resumes it.",
+                    certs = command!("wladm certs {}", command)
+                ),
+                Phase::Switched => suggest!(
+                    "\nA rotation waits for `{certs}`.",
+                    certs = command!("wladm certs {} --finish", command)
+                ),
             }
         }
     }

@@ -203,7 +203,8 @@ fn check(host: &Host, entry: &Revocation, force: bool) -> Result<()> {
         ensure!(crate::network::is_dns_name(node), "{node:?} is not a node's name");
         ensure!(
             planes.iter().all(|one| one.name != node),
-            "{node} is a control plane, which signs its own certificates: use `wladm node remove {node}`"
+            "{node} is a control plane, which signs its own certificates: use `{remove}`",
+            remove = command!("wladm node remove {}", node)
         );
         ensure!(
             entry.public_key.is_none() || force,

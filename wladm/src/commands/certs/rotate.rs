@@ -113,9 +113,9 @@ impl RotationRun<'_> {
         let phase = self.rotation.phase(keys)?;
         ensure!(
             !(self.args.finish && phase == Phase::Staged),
-            "the rotation was interrupted before the switch to the new key: run `wladm certs {}` without \
+            "the rotation was interrupted before the switch to the new key: run `{certs}` without \
              --finish first",
-            self.rotation.command()
+            certs = command!("wladm certs {}", self.rotation.command())
         );
         Ok(phase)
     }

@@ -116,8 +116,9 @@ fn check(candidate: &Candidate<'_>, hub_id: &str, members: &[Value]) -> Result<(
         match (other == name, text(member, "/spec/clusterID") == id) {
             (true, false) => bail!(
                 "the name {name} belongs to another cluster ({}): choose another, or first run \
-                 `wladm federation leave {name}`",
-                text(member, "/spec/server")
+                 `{leave}`",
+                text(member, "/spec/server"),
+                leave = command!("wladm federation leave {}", name)
             ),
             (false, true) => bail!("that cluster has already joined as {other}"),
             _ => {}
@@ -137,7 +138,8 @@ async fn ensure_templates_have_no_pods(hub: &Cluster) -> Result<()> {
         ensure!(
             hub.list(&Target::of::<Pod>().in_namespace(name), "").await?.iter().all(is_template),
             "the hub's namespace {name} is labelled as one of templates, but has pods, which no controller looks \
-             after. Run `wlctl label namespace {name} {label}-`, and create another namespace for templates"
+             after. Run `{label_command}`, and create another namespace for templates",
+            label_command = command!("wlctl label namespace {} {}-", name, label)
         );
     }
     Ok(())

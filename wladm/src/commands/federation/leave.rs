@@ -39,7 +39,7 @@ pub(super) struct LeaveArgs {
 pub(super) async fn run(hub: &Cluster, args: &LeaveArgs) -> Result<()> {
     let (name, members) = (&args.name, hub.members().await?);
     let known = members.iter().find(|one| one["metadata"]["name"] == *name);
-    let again = format!("wladm federation leave {name} --member-kubeconfig FILE");
+    let again = command!("wladm federation leave {} --member-kubeconfig FILE", name);
     let unrevoked = "the hub's account there was not revoked, and its workloads keep running";
     let Some(path) = &args.member_kubeconfig else {
         deregister(hub, known.with_context(|| format!("the hub has no member {name}"))?).await?;

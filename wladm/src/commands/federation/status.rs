@@ -1,6 +1,7 @@
 //! `wladm federation status`: what the hub last observed.
 
 use anyhow::{Result, ensure};
+use process::terminal::escape_line;
 use serde_json::Value;
 
 use super::cluster::{Cluster, collection, condition, text};
@@ -40,7 +41,7 @@ pub(super) async fn run(hub: &Cluster) -> Result<()> {
         problems.push(format!("{} more: see `wlctl get placements -A`", unready.len() - MAX_NAMED));
     }
     // Messages quote what members said, which may hold terminal escapes.
-    let problems: Vec<_> = problems.iter().map(|line| line.replace(char::is_control, " ")).collect();
+    let problems: Vec<_> = problems.iter().map(|line| escape_line(line)).collect();
     ensure!(problems.is_empty(), "unhealthy:\n- {}", problems.join("\n- "));
     Ok(())
 }
@@ -67,7 +68,7 @@ fn problem(member: &Value) -> Option<String> {
 }
 
 fn row(member: &Value) -> [String; 8] {
-    let field = |pointer: &str| text(member, pointer).replace(char::is_control, " ");
+    let field = |pointer: &str| escape_line(text(member, pointer));
     let count = |name: &str| member["status"][name].as_i64().unwrap_or_default();
     let labels = member["metadata"]["labels"].as_object().into_iter().flatten();
     let cells = [

@@ -1,5 +1,7 @@
 //! The plan's text, in Markdown.
 
+use process::terminal::escape_line;
+
 const INTRODUCTION: &str = "\
 # Migration plan
 
@@ -17,14 +19,14 @@ pub(super) struct Report {
 impl Report {
     /// Adds a list, unless it is empty.
     pub(super) fn section(&mut self, title: &str, text: &str, items: impl IntoIterator<Item = String>) {
-        let lines = String::from_iter(items.into_iter().map(|item| format!("- {}\n", printable(&item))));
+        let lines = String::from_iter(items.into_iter().map(|item| format!("- {}\n", escape_line(&item))));
         self.add(title, text, &lines);
     }
 
     /// Adds a block of shell commands, unless there are none.
     pub(super) fn commands(&mut self, title: &str, text: &str, commands: impl IntoIterator<Item = String>) {
         let lines =
-            String::from_iter(commands.into_iter().map(|command| format!("{}\n", printable(&command))));
+            String::from_iter(commands.into_iter().map(|command| format!("{}\n", escape_line(&command))));
         if !lines.is_empty() {
             self.add(title, text, &format!("```sh\n{lines}```\n"));
         }
@@ -32,7 +34,7 @@ impl Report {
 
     /// Adds a block of shell commands, which are also a script. That goes on after a failure, and fails at its end.
     pub(super) fn script(&mut self, name: &'static str, title: &str, text: &str, commands: Vec<String>) {
-        let lines = String::from_iter(commands.iter().map(|command| format!("{}\n", printable(command))));
+        let lines = String::from_iter(commands.iter().map(|command| format!("{}\n", escape_line(command))));
         let script =
             format!("#!/bin/bash\nset -o pipefail\nfailed=0\ntrap 'failed=1' ERR\n\n{lines}\nexit $failed\n");
 
@@ -49,9 +51,4 @@ impl Report {
             self.text += &format!("\n## {title}\n\n{text}\n\n{body}");
         }
     }
-}
-
-/// A line break in a value must not begin another command.
-fn printable(line: &str) -> String {
-    line.replace(char::is_control, " ")
 }

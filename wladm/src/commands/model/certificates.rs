@@ -93,7 +93,8 @@ pub(super) fn lockout(member: &Member) -> Option<Difference> {
 
 pub(super) fn readmission(worker: &str) -> String {
     format!(
-        "run `wladm token create --node {worker}` on a control plane, and the command that it prints on {worker}"
+        "run `{create_token}` on a control plane, and the command that it prints on {worker}",
+        create_token = command!("wladm token create --node {}", worker)
     )
 }
 

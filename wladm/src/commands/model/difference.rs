@@ -155,6 +155,6 @@ impl fmt::Display for Difference {
             .as_ref()
             .filter(|name| !self.failure.cause.split([' ', ':']).any(|word| word == name.as_str()));
         let prefix = host.map(|name| format!("on {name}: ")).unwrap_or_default();
-        formatter.write_str(&format!("{prefix}{}", self.failure).replace(char::is_control, " "))
+        formatter.write_str(&process::terminal::escape_line(&format!("{prefix}{}", self.failure)))
     }
 }

@@ -52,7 +52,8 @@ pub(crate) fn of_control_planes(all: &[ControlPlaneView]) -> Vec<Difference> {
             [_] => format!("see the logs of the store and the API server on {name}"),
             _ => format!(
                 "start {name}, or see the logs of its store and API server. If the host is gone, apply the cluster file \
-                 with `state: lost` for it, or run `wladm node remove {name} --force`"
+                 with `state: lost` for it, or run `{remove}`",
+                remove = command!("wladm node remove {} --force", name)
             ),
         };
         let fault = |reason: &str, cause: String| {
@@ -151,7 +152,7 @@ fn service_down(member: &Member, service: &ServiceView, view: &ClusterView) -> D
     if state == NOT_INSTALLED {
         fault("run `wladm config apply`".to_owned(), Repair::Step(Change::Converge))
     } else if STOPPED.contains(&state.as_str()) {
-        let start = format!("run `systemctl start windlass-{name}`");
+        let start = format!("run `{start}`", start = command!("systemctl start windlass-{}", name));
         // A restore elsewhere has the others' stores stopped. Started again, they would form a second quorum.
         if member.control_plane && (view.error.is_some() || !view.has_store(&member.name)) {
             return fault(
@@ -172,7 +173,10 @@ fn untested(member: &Member) -> Option<Difference> {
         .checks
         .values()
         .find_map(|one| if let Outcome::Pending(why) = one { Some(why) } else { None })?;
-    let remedy = format!("if this lasts, run `wlctl why node/{}` on a control plane", member.name);
+    let remedy = format!(
+        "if this lasts, run `{why}` on a control plane",
+        why = command!("wlctl why node/{}", member.name)
+    );
     Some(
         Difference::fault("NotTested", format!("the network was not tested: {why}"), remedy).on(&member.name),
     )
@@ -222,9 +226,9 @@ fn of_cluster(observed: &Observed, view: &ClusterView) -> Vec<Difference> {
     if !view.nodes.contains_key(own) && !view.record.is_witness(own) {
         let remedy = match view.record.control_planes.first().filter(|_| is_worker) {
             Some(server) => format!(
-                "if it joined after the restored backup, run `wladm address reconnect {}` on {own}. If it was removed, \
+                "if it joined after the restored backup, run `{reconnect}` on {own}. If it was removed, \
                  run `wladm reset` and join again",
-                server.address
+                reconnect = command!("wladm address reconnect {}", server.address)
             ),
             None => "see the kubelet's log".to_owned(),
         };
@@ -263,14 +267,15 @@ fn of_membership(view: &ClusterView) -> Vec<Difference> {
         found.push(Difference::fault(
             "StrayStoreMember",
             cause,
-            format!("run `wladm node remove {name} --force`"),
+            format!("run `{remove}`", remove = command!("wladm node remove {} --force", name)),
         ));
     }
 
     let others = view.record.control_planes.iter().filter(|machine| machine.name != view.observer);
     for name in others.map(|machine| &machine.name).filter(|name| !view.nodes.contains_key(*name)) {
         let remedy = format!(
-            "unless it is joining, run `wladm status` on {name}. If the host is gone, run `wladm node remove {name} --force`"
+            "unless it is joining, run `wladm status` on {name}. If the host is gone, run `{remove}`",
+            remove = command!("wladm node remove {} --force", name)
         );
         found.push(
             Difference::fault("NoNode", format!("the control plane {name} has no Node"), remedy).on(name),
@@ -279,7 +284,10 @@ fn of_membership(view: &ClusterView) -> Vec<Difference> {
 
     for (name, node) in view.nodes.iter().filter(|(_, node)| node.is_ready) {
         if view.record.is_witness(name) {
-            let remedy = format!("stop the kubelet that registers it, and run `wlctl delete node {name}`");
+            let remedy = format!(
+                "stop the kubelet that registers it, and run `{delete}`",
+                delete = command!("wlctl delete node {}", name)
+            );
             found.push(
                 Difference::drift("WitnessHasNode", format!("the witness {name} has a Node"), remedy)
                     .on(name),
@@ -302,7 +310,8 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
         Vec::from_iter(node.backups.iter().map(|cause| Difference::fault("BackupFailed", cause, remedy)));
     if !node.is_ready {
         let remedy = format!(
-            "start the host, or run `wladm status` there. On a control plane, `wlctl why node/{name}` shows what the cluster knows"
+            "start the host, or run `wladm status` there. On a control plane, `{why}` shows what the cluster knows",
+            why = command!("wlctl why node/{}", name)
         );
         let repair = if view.record.config.has_pod_network() { Repair::Wait } else { Repair::Manual };
         let why = node.kubelet_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();

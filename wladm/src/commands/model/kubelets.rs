@@ -13,12 +13,12 @@ use serde_json::Value;
 use super::{Difference, Severity};
 use crate::cluster::{self, connect};
 use crate::files;
-use crate::health::backups::printable;
 use crate::health::host_report::HostReport;
 use crate::machine::API_PORT;
 use crate::network::readyz;
 use crate::node::host::Host;
 use crate::node::leaves;
+use crate::terminal::excerpt;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_NODES: usize = 64;
@@ -100,7 +100,7 @@ fn explain(node: &Node, server: &str, error: &str) -> Difference {
 
     let cause = format!(
         "the API server of {server} cannot reach the kubelet of {name}, so logs and exec fail there ({})",
-        printable(error)
+        excerpt(error)
     );
     // A Node without wladm's agent may be a simulated or virtual one, which serves nothing.
     let severity = if HostReport::read(node).is_some() { Severity::Fault } else { Severity::Drift };

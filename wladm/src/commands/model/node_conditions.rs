@@ -4,6 +4,7 @@ use client::Object;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::health::{Failure, conditions};
+use crate::terminal::excerpt;
 
 /// Each type that means a problem if it is true, with its effect and its remedy. The first four are Kubernetes' own,
 /// and the others node-problem-detector's. Other types may mean anything.
@@ -42,10 +43,10 @@ const PROBLEMS: [(&str, &str, &str); 12] = [
     ("FrequentUnregisterNetDevice", "cannot remove network devices", "drain and reboot it"),
 ];
 
-/// The node's problems. `printable` makes its own text safe.
-pub(super) fn problems(node: &Node, printable: fn(&str) -> String) -> Vec<Failure> {
+/// The node's problems.
+pub(super) fn problems(node: &Node) -> Vec<Failure> {
     let problem = |(kind, effect, remedy): (&str, &str, &str)| {
-        let message = printable(conditions::message_if_true(node, kind)?);
+        let message = excerpt(conditions::message_if_true(node, kind)?);
         Some(Failure::new(kind, format!("{} {effect} ({kind}: {message})", node.name()), remedy))
     };
     PROBLEMS.into_iter().filter_map(problem).collect()

@@ -39,6 +39,7 @@ use crate::node::{Service, address, data_links, leaves, release, services};
 use crate::orders::action::Running;
 use crate::orders::staging::Manifest;
 use crate::store::history::{LocalHistory, exchange};
+use crate::terminal::excerpt;
 use crate::{files, store};
 
 /// Exists from the start of an `init` or `join` of `wladm apply` until it has succeeded.
@@ -48,8 +49,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// A Node condition of the kubelet.
 const SANDBOXES_FAIL: &str = "SandboxCreationFailing";
-/// Limit on text that a node reports.
-const MAX_TEXT_CHARS: usize = 1024;
 
 /// Observes this host. `wanted` is the release of the running wladm, if the host is to have that.
 pub(crate) async fn member(host: &Host, wanted: Option<&Manifest>) -> Result<Member> {
@@ -276,15 +275,15 @@ pub(super) fn nodes(host: &Host, all: &[Node]) -> BTreeMap<String, NodeView> {
         let message = conditions::problem(node, check)?;
         let (cause, remedy) =
             message.split_once(". Remedy: ").unwrap_or((message, "run `wladm status` there"));
-        Some((check, Failure::new(check.condition(), printable(cause), printable(remedy))))
+        Some((check, Failure::new(check.condition(), excerpt(cause), excerpt(remedy))))
     };
     let view = |node: &Node| NodeView {
-        address: printable(cluster::addresses(node).next().unwrap_or("-")),
+        address: excerpt(cluster::addresses(node).next().unwrap_or("-")),
         is_ready: cluster::is_ready(node),
-        kubelet_error: node_conditions::kubelet_error(node).map(printable),
-        problems: node_conditions::problems(node, printable),
+        kubelet_error: node_conditions::kubelet_error(node).map(excerpt),
+        problems: node_conditions::problems(node),
         failing: Check::ALL.into_iter().filter_map(|check| failure(node, check)).collect(),
-        sandbox_error: conditions::message_if_true(node, SANDBOXES_FAIL).map(printable),
+        sandbox_error: conditions::message_if_true(node, SANDBOXES_FAIL).map(excerpt),
         missed_by: missed.get(node.name()).into_iter().flatten().map(|name| (*name).to_owned()).collect(),
         backups: backups::problems(host, std::slice::from_ref(node), Timestamp::now()),
         notes: backups::retention_notes(&host.cluster, node),
@@ -293,12 +292,4 @@ pub(super) fn nodes(host: &Host, all: &[Node]) -> BTreeMap<String, NodeView> {
         ..NodeView::default()
     };
     all.iter().map(|node| (node.name().to_owned(), view(node))).collect()
-}
-
-/// Text that a node wrote, safe for a terminal.
-fn printable(text: &str) -> String {
-    let escape = |c: char| {
-        if c.is_ascii_graphic() || c == ' ' { c.to_string() } else { c.escape_default().to_string() }
-    };
-    text.chars().take(MAX_TEXT_CHARS).map(escape).collect()
 }

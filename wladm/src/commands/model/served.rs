@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::certificates::OVERDUE_DIVISOR;
 use super::{Difference, Severity};
 use crate::cluster::record::ClusterRecord;
-use crate::health::backups::printable;
 use crate::node::ingress::default_certificate;
 use crate::pki::certificate::Certificate;
+use crate::terminal::excerpt;
 
 /// The annotation in which the ACME controller says why a Secret's renewal fails.
 const ACME_ERROR: &str = "windlass.dev/acme-error";
@@ -60,7 +60,7 @@ pub(super) async fn read(client: &Client, cluster: &ClusterRecord) -> Result<Vec
         let pem = String::from_utf8_lossy(&secret.data.as_ref()?.get("tls.crt")?.0);
         let Certificate { not_before, not_after, .. } = Certificate::parse_all(&pem).ok()?.swap_remove(0);
         let renewal_error =
-            secret.metadata.annotations.as_ref().and_then(|all| Some(printable(all.get(ACME_ERROR)?)));
+            secret.metadata.annotations.as_ref().and_then(|all| Some(excerpt(all.get(ACME_ERROR)?)));
         Some(ServedCertificate {
             user,
             secret: secret.key().to_string(),

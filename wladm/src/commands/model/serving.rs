@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Difference, kubelets};
 use crate::agent::held_addresses::{self, Holdings};
 use crate::cluster::{self, ingress};
-use crate::health::backups::printable;
 use crate::node::host::Host;
 use crate::node::runtime::PAUSE_IMAGE;
+use crate::terminal::excerpt;
 use crate::text::comma_separated;
 
 /// Longer than the default timeout of a webhook.
@@ -97,7 +97,7 @@ async fn pod_admission(client: &Client) -> Result<Vec<Difference>> {
     {
         Err(error) if error.code() == Some(500) => Ok(vec![Difference::fault(
             "PodsNotAdmitted",
-            format!("no pod can be created in the namespace default: {}", printable(&error.to_string())),
+            format!("no pod can be created in the namespace default: {}", excerpt(&error.to_string())),
             "if that names a webhook, repair its Service, or delete its configuration if it is no longer used",
         )]),
         Err(error) if error.code().is_none() => Err(error.into()),
@@ -197,7 +197,7 @@ async fn closed_replicas(client: &Client) -> Result<Vec<Difference>> {
             SocketAddr::new(endpoint.addresses.first()?.parse::<IpAddr>().ok()?, port.try_into().ok()?);
         let error = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.err()?;
 
-        let node = printable(endpoint.node_name.as_deref()?);
+        let node = excerpt(endpoint.node_name.as_deref()?);
         let cause = format!("the ingress on {node} refuses connections to {address}");
         let fault =
             Difference::fault("IngressDown", cause, format!("run `wladm status` on {node}")).on(&node);
@@ -227,7 +227,7 @@ async fn unavailable_apis(client: &Client) -> Result<Vec<Difference>> {
                 "APIServiceUnavailable",
                 format!(
                     "the APIService {name} is unavailable, so no namespace can be deleted: {}",
-                    printable(why)
+                    excerpt(why)
                 ),
                 "repair its Service, or delete the APIService if it is no longer used",
             ));

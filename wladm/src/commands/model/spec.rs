@@ -253,11 +253,14 @@ fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Diffe
             found.push(conflict(
                 "HasVolumes",
                 "no pod could use its volumes on a witness",
-                format!("move them with `wladm node drain {name}`"),
+                format!("move them with `{drain}`", drain = command!("wladm node drain {}", name)),
             ));
         }
         (State::Present, _) if host.has_store() && node.is_some_and(|node| node.is_unproved) => {
-            let remedy = format!("if it is not behind NAT, run `wladm address allow {name} IP`");
+            let remedy = format!(
+                "if it is not behind NAT, run `{allow}`",
+                allow = command!("wladm address allow {} IP", name)
+            );
             found.push(conflict(
                 "AddressUnproved",
                 "the other control planes may not reach its address",
@@ -333,8 +336,8 @@ fn removed(member: &Member, view: &ClusterView) -> Difference {
     let mut remedy = format!("to have it join again, first {ONCE_ABSENT}");
     if let Some(server) = view.record.control_planes.first().filter(|_| !member.control_plane) {
         remedy += &format!(
-            ". If it only joined after a backup that was restored, run `wladm address reconnect {}` on {name} instead",
-            server.address
+            ". If it only joined after a backup that was restored, run `{reconnect}` on {name} instead",
+            reconnect = command!("wladm address reconnect {}", server.address)
         );
     }
 

@@ -124,7 +124,7 @@ fn conditions_count_unless_they_are_stale() {
         Member { checks: [(Check::Dns, Outcome::Passed(String::new()))].into(), ..Member::default() };
     assert_eq!(status(&view, checked), ["Fault NodeNotReady down", "Fault PodNetworkProblem up"]);
     assert_eq!(status(&view, Member::default())[0], "Fault PodNetworkProblem cp1");
-    assert_eq!(view.nodes["up"].failing[&Check::PodNetwork].cause, "no\\u{1b}[2J");
+    assert_eq!(view.nodes["up"].failing[&Check::PodNetwork].cause, "no^[[2J");
 }
 
 #[test]

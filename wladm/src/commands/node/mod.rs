@@ -161,7 +161,8 @@ async fn remove(
         // On standard error, which `wladm apply` shows too.
         progress.note(&format!(
             "These volumes stay behind on {name}, and their pods cannot start: {left}. Run \
-             `wladm volume recover {name}`, or join the host again under its name and remove it with --move-volumes."
+             `{recover}`, or join the host again under its name and remove it with --move-volumes.",
+            recover = command!("wladm volume recover {}", name)
         ));
     }
     if let Some(unfinished) = unfinished_move(&client, Some(&name)).await? {

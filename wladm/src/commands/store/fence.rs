@@ -31,8 +31,8 @@ pub(super) async fn fence(host: &Host, yes: bool) -> Result<()> {
     suggest!("{name} is fenced, and keeps its data. To undo this, run `wladm store unfence` on {name}.");
     if let Some(server) = rivals.iter().find(|rival| !host.cluster.is_witness(&rival.machine.name)) {
         suggest!(
-            "If a worker knows only this side, run `wladm address reconnect {}` there.",
-            server.machine.address
+            "If a worker knows only this side, run `{reconnect}` there.",
+            reconnect = command!("wladm address reconnect {}", server.machine.address)
         );
     }
     Ok(())

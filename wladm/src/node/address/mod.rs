@@ -64,7 +64,10 @@ fn remedy(host: &Host, gone: &[IpAddr]) -> String {
     let command = if host.machine.control_plane {
         format!("run `wladm address change` to move it to {new}; nothing is lost")
     } else {
-        format!("run `wladm address allow {} {new}` on a control plane", host.machine.name)
+        format!(
+            "run `{allow}` on a control plane",
+            allow = command!("wladm address allow {} {}", host.machine.name, new)
+        )
     };
     // Without a record, as right after an upgrade, the new address may be of another network.
     let recorded = Interfaces::of(host).addresses;

@@ -53,7 +53,11 @@ impl fmt::Display for InterfaceDown {
              choose an address that the other hosts reach, and run "
         )?;
         if let Some(name) = &self.worker {
-            write!(formatter, "`wladm address allow {name} IP` on a control plane and then here ")?;
+            write!(
+                formatter,
+                "`{allow}` on a control plane and then here ",
+                allow = command!("wladm address allow {} IP", name)
+            )?;
         }
         formatter.write_str("`wladm address change --address IP`")
     }

@@ -21,7 +21,7 @@ use super::workload::{Activity, Admission, Workload};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster;
 use crate::cluster::eviction::labels;
-use crate::health::backups::printable;
+use crate::terminal::excerpt;
 
 const MAX_REASONS: usize = 10;
 
@@ -76,15 +76,15 @@ pub(super) async fn target(
             eprintln!(
                 "Warning: {} can have no pods, so it does not choose the node: {}",
                 workload.name,
-                printable(&why)
+                excerpt(&why)
             );
             continue;
         }
         ensure!(
             to.is_some() || workload.spec().resource_claims.as_ref().is_none_or(Vec::is_empty),
-            "{} has resource claims: choose a node with `wladm volume move {} --to NODE`",
+            "{} has resource claims: choose a node with `{move_volume}`",
             workload.name,
-            volumes[0].label()
+            move_volume = command!("wladm volume move {} --to NODE", volumes[0].label())
         );
         workloads.push(workload);
     }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::super::workload::{Activity, Workload, items, text};
 use super::peers::{Peers, Strength};
-use crate::health::backups::printable;
 use crate::node::runtime::PAUSE_IMAGE;
+use crate::terminal::excerpt;
 
 pub(super) const NAME: &str = "windlass-stand-in";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -109,10 +109,10 @@ impl Verdict {
             let failure =
                 items(&status["conditions"]).find(|condition| condition["reason"] == "Unschedulable")?;
             let why = text(&failure["message"]).split(" preemption:").next()?;
-            return Some(Self::Unschedulable { why: printable(why) });
+            return Some(Self::Unschedulable { why: excerpt(why) });
         }
         if status["phase"] == "Failed" {
-            return Some(Self::Rejected { node, why: printable(text(&status["message"])) });
+            return Some(Self::Rejected { node, why: excerpt(text(&status["message"])) });
         }
 
         let mut has_images = true;
@@ -123,7 +123,7 @@ impl Verdict {
             let waiting = found.map_or(&Value::Null, |found| &found["state"]["waiting"]);
             if IMAGE_ERRORS.contains(&text(&waiting["reason"])) {
                 let why = format!("{}: {}", text(&container["image"]), text(&waiting["message"]));
-                return Some(Self::LacksImage { node, why: printable(&why) });
+                return Some(Self::LacksImage { node, why: excerpt(&why) });
             }
             has_images &= waiting["reason"] == "CreateContainerConfigError";
         }

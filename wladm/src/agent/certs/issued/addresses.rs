@@ -49,8 +49,8 @@ fn check(before: &ClusterRecord, after: &ClusterRecord, claims: &[Claim], record
         let address = addresses.iter().find(|address| is_taken(**address)).map(ToString::to_string);
         if let Some(taken) = address.or_else(|| is_name_taken.then(|| node.clone())) {
             bail!(
-                "the worker {node} has a serving certificate for {taken}: choose another, or run `wladm node remove \
-                 {node}` on a control plane and, unless that host is reset, `wladm certs rotate-ca`"
+                "the worker {node} has a serving certificate for {taken}: choose another, or run `{remove}` on a control plane and, unless that host is reset, `wladm certs rotate-ca`",
+                remove = command!("wladm node remove {}", node)
             );
         }
     }
@@ -59,10 +59,10 @@ fn check(before: &ClusterRecord, after: &ClusterRecord, claims: &[Claim], record
             bail!(
                 "the worker {node} got a serving certificate for {} without proof of that address, and could \
                  impersonate its next owner until {:.0}: choose another, or finish `wladm certs rotate-ca`. If that \
-                 worker's key is destroyed, run `wlctl -n {NAMESPACE} delete configmap {}` instead",
+                 worker's key is destroyed, run `{delete}` instead",
                 entry.value,
                 entry.expires,
-                super::key(node).name
+                delete = command!("wlctl -n {} delete configmap {}", NAMESPACE, super::key(node).name)
             );
         }
     }

@@ -4,7 +4,8 @@ use super::directory::Directory;
 use crate::backups::volumes::volume::{self, Volume};
 use crate::cluster::record::ClusterRecord;
 use crate::health::Failure;
-use crate::health::backups::{Series, printable};
+use crate::health::backups::Series;
+use crate::terminal::excerpt;
 
 impl Directory {
     /// One warning for all volumes without a recoverable copy, one for those whose newest may be inconsistent, and one
@@ -28,14 +29,14 @@ impl Directory {
                 self.oldest_fallback(doubtful.iter().map(|(volume, _)| *volume), volumes).unwrap_or_default();
             warnings.push(Failure::new(
                 "VolumeBackupInconsistent",
-                format!("the newest backup of {names} may be inconsistent ({example}{}){kept}", printable(why)),
+                format!("the newest backup of {names} may be inconsistent ({example}{}){kept}", excerpt(why)),
                 "have the schedule run the pods' backup hooks, or stop the pods: see \"Consistent backups\" in the manual",
             ));
         }
         for (node, why) in &self.failures {
             warnings.push(Failure::new(
                 "ArchiveNotMirrored",
-                format!("{node} may lack a copy of the volume backups: {}", printable(why)),
+                format!("{node} may lack a copy of the volume backups: {}", excerpt(why)),
                 format!("fix that on {node}, whose agent tries again each minute"),
             ));
         }

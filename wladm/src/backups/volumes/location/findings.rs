@@ -69,8 +69,8 @@ impl Survey {
                 "VolumeMoved",
                 format!("a move has left {label} on {node}, and its PersistentVolume has not followed yet"),
                 format!(
-                    "if this lasts, run `wladm volume adopt {} --node {node}` on a control plane",
-                    volume.name()
+                    "if this lasts, run `{adopt}` on a control plane",
+                    adopt = command!("wladm volume adopt {} --node {}", volume.name(), node)
                 ),
             ),
             Verdict::Contested => Failure::new(
@@ -126,7 +126,7 @@ impl Survey {
         let name = volume.name();
         let commands = self.candidates(name).into_iter().map(|Replica { node, .. }| {
             let force = if self.needs_force(volume, node) { " --force" } else { "" };
-            format!("`wladm volume adopt {name} --node {node}{force}`")
+            format!("`{}{force}`", command!("wladm volume adopt {} --node {}", name, node))
         });
         let choice = format!(
             "check the data in {}, and choose it on a control plane with {}",
@@ -149,7 +149,7 @@ impl Survey {
                 "it is not in the cluster".to_owned(),
                 format!(
                     "start {node}, or join it again under its name. If its disk is lost, {}",
-                    from_archive(&format!("--claim {label} --overwrite"))
+                    from_archive(&command!("--claim {} --overwrite", label))
                 ),
             ),
         };
@@ -173,9 +173,10 @@ impl Survey {
             "the volume of {label} has no data, but {node} has {name}, which a claim of that name has used"
         );
         let remedy = format!(
-            "to use that data, scale the claim's workloads to zero. On a control plane, run `wlctl delete pvc {} -n {}` \
-             and then `wladm volume adopt {name} --node {node} --claim {label}`. Then create the claim and its pods again",
-            claim.name, claim.namespace
+            "to use that data, scale the claim's workloads to zero. On a control plane, run `{delete}` \
+             and then `{adopt}`. Then create the claim and its pods again",
+            delete = command!("wlctl delete pvc {} -n {}", claim.name, claim.namespace),
+            adopt = command!("wladm volume adopt {} --node {} --claim {}", name, node, label)
         );
         Some(Failure::new("VolumeMissing", cause, remedy))
     }
@@ -190,7 +191,7 @@ impl Survey {
             (
                 format!("{home} has no data of {label}"),
                 format!("check that the disk of {home} is mounted"),
-                from_archive(&format!("--claim {label}")),
+                from_archive(&command!("--claim {}", label)),
             )
         } else {
             (
@@ -200,21 +201,22 @@ impl Survey {
             )
         };
 
-        let object = match volume.claim() {
+        let delete = match volume.claim() {
             Some(claim) if volume.0["spec"]["claimRef"]["uid"].is_string() || !volume.is_importing() => {
-                format!("pvc {} -n {}", claim.name, claim.namespace)
+                command!("wlctl delete pvc {} -n {}", claim.name, claim.namespace)
             }
-            _ => format!("pv {}", volume.name()),
+            _ => command!("wlctl delete pv {}", volume.name()),
         };
         if volume.is_importing() {
             let remedy = format!(
-                "unless it is running, run `wladm volume import {label} --from SOURCE` again. To give up, run `wlctl delete {object}`"
+                "unless it is running, run `{import}` again. To give up, run `{delete}`",
+                import = command!("wladm volume import {} --from SOURCE", label)
             );
             return Failure::new("VolumeMissing", format!("the import of {label} has not finished"), remedy);
         }
 
         let remedy = format!(
-            "{first}. If the data is lost, {from_backup}. If it is no longer wanted, delete its pods and run `wlctl delete {object}`"
+            "{first}. If the data is lost, {from_backup}. If it is no longer wanted, delete its pods and run `{delete}`"
         );
         match self.superseded(volume) {
             Some(other) => Failure { remedy: format!("{}. Otherwise {remedy}", other.remedy), ..other },
@@ -237,8 +239,10 @@ impl Survey {
 
         let mut found = Vec::new();
         for Replica { node, .. } in self.rivals(name, home) {
-            let remedy =
-                format!("set it aside with `wladm volume adopt {name} --node {home}` on a control plane");
+            let remedy = format!(
+                "set it aside with `{adopt}` on a control plane",
+                adopt = command!("wladm volume adopt {} --node {}", name, home)
+            );
             found.push(notice(node, name, remedy));
         }
         for node in self.reports.keys() {
@@ -271,8 +275,9 @@ impl Survey {
             self.directory.join(file).display()
         );
         let remedy = format!(
-            "to use it, run `wladm volume adopt {name} --node {node} --claim {claim}` on a control plane. Otherwise \
-             delete it there"
+            "to use it, run `{adopt}` on a control plane. Otherwise \
+             delete it there",
+            adopt = command!("wladm volume adopt {} --node {} --claim {}", name, node, claim)
         );
         let failure = Failure::new("VolumeUnclaimed", cause, remedy);
         Finding { impact: Impact::Stray, nodes: vec![node.to_owned()], failure }
@@ -325,8 +330,11 @@ impl Survey {
 fn kept(volume: &Volume) -> Option<Finding> {
     let name = volume.name();
     let (why, delete) = if volume.is_reprieved() && volume.claim().is_none() && !volume.is_being_reclaimed() {
-        let patch = r#"'{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}'"#;
-        ("a restore brought back its deletion", format!("run `wlctl patch pv {name} -p {patch}`"))
+        let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Delete"}}"#;
+        (
+            "a restore brought back its deletion",
+            format!("run `{}`", command!("wlctl patch pv {} -p {}", name, patch)),
+        )
     } else if volume.is_being_reclaimed() && volume.0["status"]["reason"] == "NeverBound" {
         ("it was created for a claim that was already gone", "empty its directory".to_owned())
     } else {
@@ -338,8 +346,8 @@ fn kept(volume: &Volume) -> Option<Finding> {
     let reuse = match volume.node() {
         Some(node) => {
             format!(
-                "run `wladm volume adopt {name} --node {node} --claim {}` on a control plane",
-                claim.join("/")
+                "run `{adopt}` on a control plane",
+                adopt = command!("wladm volume adopt {} --node {} --claim {}", name, node, claim.join("/"))
             )
         }
         None => "copy its files into a new volume".to_owned(),
@@ -355,7 +363,7 @@ fn kept(volume: &Volume) -> Option<Finding> {
 }
 
 fn recover(node: &str) -> String {
-    format!("run `wladm volume recover {node}` on a control plane")
+    format!("run `{recover}` on a control plane", recover = command!("wladm volume recover {}", node))
 }
 
 fn from_archive(flags: &str) -> String {
@@ -368,7 +376,8 @@ fn end_silence(node: &str, why: &Silence) -> String {
     match why {
         Silence::NotReady => {
             format!(
-                "start {node} or, if it is gone, run `wladm node remove {node} --force` on a control plane"
+                "start {node} or, if it is gone, run `{remove}` on a control plane",
+                remove = command!("wladm node remove {} --force", node)
             )
         }
         Silence::NeverReported => format!("upgrade {node}, or start its agent"),

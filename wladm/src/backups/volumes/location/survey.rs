@@ -16,8 +16,8 @@ use super::report::{QUERY, REPORT, Report, annotation, ordered_volumes};
 use crate::backups::annotations::annotate;
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::{self, NAMESPACE};
-use crate::health::backups::printable;
 use crate::node::host::Host;
+use crate::terminal::excerpt;
 
 /// The ConfigMap of the move in progress.
 pub(crate) const MOVE_JOURNAL: &str = "windlass-volume-move";
@@ -145,10 +145,10 @@ pub(super) fn current_report(node: &Node) -> Result<Report, Silence> {
     }
 
     let text = annotation(node, REPORT).ok_or(Silence::NeverReported)?;
-    let report = Report::decode(text).map_err(|error| Silence::Failed(printable(&error.to_string())))?;
+    let report = Report::decode(text).map_err(|error| Silence::Failed(excerpt(&error.to_string())))?;
     match &report.error {
         _ if report.query != annotation(node, QUERY).unwrap_or_default() => Err(Silence::NoResponse),
-        Some(error) => Err(Silence::Unreadable(printable(error))),
+        Some(error) => Err(Silence::Unreadable(excerpt(error))),
         None => Ok(report),
     }
 }

@@ -31,7 +31,7 @@ use super::tree::Stats;
 use super::volume::Volume;
 use crate::cluster::eviction;
 use crate::config::BackupConfig;
-use crate::health::backups::printable;
+use crate::terminal::excerpt;
 
 /// A post hook undoes its pre hook, so it always gets the default timeout of one.
 const MIN_POST_HOOK_TIME: Duration = Duration::from_secs(30);
@@ -255,7 +255,7 @@ impl Pause {
 
     /// The record of the copy of a volume in `group`, with the first problem so far.
     pub(super) fn record(&self, volume: &Volume, group: &[Volume], stats: Stats) -> SavedCopy {
-        let reason = |problem: &Problem| printable(&problem.reason).chars().take(MAX_REASON_CHARS).collect();
+        let reason = |problem: &Problem| excerpt(&problem.reason).chars().take(MAX_REASON_CHARS).collect();
         SavedCopy {
             stats,
             method: self.methods.get(volume.name()).copied().unwrap_or_default(),
@@ -282,7 +282,7 @@ impl Pause {
                     "apiVersion": "v1", "kind": "PersistentVolumeClaim",
                     "namespace": claim["namespace"], "name": claim["name"], "uid": claim["uid"],
                 },
-                "type": "Warning", "reason": reason, "message": printable(message.trim_end()),
+                "type": "Warning", "reason": reason, "message": excerpt(message.trim_end()),
                 "source": {"component": "wladm"}, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
             });
             client.create(&target, event.to_string().into(), &WriteOptions::default()).await?;

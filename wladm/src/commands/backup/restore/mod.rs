@@ -192,8 +192,8 @@ async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<
         }
         Some(Journal { archive, stage: Stage::Started | Stage::Emptied, .. }) => {
             anyhow::bail!(
-                "a restore was interrupted: complete it with `wladm restore {}`",
-                crate::suggestion::quote(archive)
+                "a restore was interrupted: complete it with `{}`",
+                command!("wladm restore {}", archive.display())
             )
         }
         _ => {
