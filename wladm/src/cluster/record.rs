@@ -208,6 +208,14 @@ mod tests {
         [(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster).unwrap().into()))].into()
     }
 
+    #[test]
+    fn a_record_of_0_4_0_is_written_as_it_was_read() {
+        let stored = include_str!("../../testdata/cluster-record-v1.json");
+        let record =
+            ClusterRecord::from_data(&[(ENTRY.to_owned(), ByteString(stored.into()))].into()).unwrap();
+        assert_eq!(FORMAT.encode(&record).unwrap(), stored);
+    }
+
     #[tokio::test]
     async fn a_token_reads_the_copy_only_if_the_record_is_forbidden() {
         for (code, expected) in [(None, Some("record")), (Some(403), Some("copy")), (Some(401), None)] {
