@@ -116,14 +116,21 @@ fn tunnel_chains(family: Family) -> Vec<(&'static str, Vec<String>)> {
         format!("{vxlan} {ip} saddr != @tunnel-peers drop"),
         format!("{vxlan} {ip} daddr != @nodes drop"),
     ];
+    // Before Linux 5.19, only this hook can check the reverse path.
+    let prerouting = vec![
+        "type filter hook prerouting priority -300;".to_owned(),
+        format!("{vxlan} {ip} saddr @nodes fib daddr type != local fib saddr . iif oif missing drop"),
+    ];
     let forward = vec![
         "type filter hook forward priority -10;".to_owned(),
+        // A node may be the router between two others, such as a VPN's hub.
+        format!("{vxlan} {ip} saddr @nodes ct status & dnat == 0 accept"),
         // Masqueraded, a pod's packet would pass for its node's.
         format!("{vxlan} {ip} daddr @tunnel-peers drop"),
         // Pods that are older than the tunnel have a larger MTU, and ICMP may not reach their clients.
         format!("oifname \"{DEVICES}\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"),
     ];
-    vec![("tunnel-input", input), ("tunnel-forward", forward)]
+    vec![("tunnel-prerouting", prerouting), ("tunnel-input", input), ("tunnel-forward", forward)]
 }
 
 /// The set elements for the nodes that are not reached directly.

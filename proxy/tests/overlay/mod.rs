@@ -180,6 +180,21 @@ fn only_nodes_may_send_into_the_tunnel() {
     }
     let counted = site.lab.output_in("n3", "nft list table ip t");
     assert!(counted.contains("packets 1 bytes 100"), "{counted}");
+
+    // `n1` routes for `n2`, as a VPN's hub does, and its pod forges that node's address.
+    site.lab.ip("n2", "route add 10.2.0.13 via 10.1.0.11");
+    site.lab.ip("p1", "address add 10.1.0.12/32 dev lo");
+    site.lab.output_in("n1", "echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter");
+    for (from, length) in [("p1", 500), ("n2", 872)] {
+        let mut packet = vec![8, 0, 0, 0, 0, 0, 87, 0];
+        packet.resize(length, 0);
+        let socket = site.lab.within(from, || UdpSocket::bind("10.1.0.12:0").unwrap());
+        socket.send_to(&packet, "10.2.0.13:8472").unwrap();
+        socket.send_to(b"after", "10.2.0.13:9").unwrap();
+        marker.recv(&mut [0; 8]).unwrap();
+    }
+    let counted = site.lab.output_in("n3", "nft list table ip t");
+    assert!(counted.contains("packets 2 bytes 1000"), "{counted}");
 }
 
 #[test]

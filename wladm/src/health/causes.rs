@@ -112,7 +112,8 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
                 return Failure::new(reason, format!("{seen}{AFTER_WIREGUARD_PEERS}"), remedy);
             }
             let remedy = if *path == Path::Vxlan {
-                "allow UDP port 8472 (VXLAN) between the nodes, in their firewalls and in the network"
+                "allow UDP port 8472 (VXLAN) from the other nodes, in their firewalls and in the network, but never \
+                 from the internet"
                     .to_owned()
             } else {
                 format!(
