@@ -43,8 +43,9 @@ pub(crate) async fn list(client: &Client) -> Result<Vec<Result<Revocation>>> {
     Ok(read_secret(client, NAME).await?.iter().map(|(key, value)| decode(key, value)).collect())
 }
 
-/// Whether the API server would reject the DER `certificate` of `user` as revoked. The kubelet asks in the same way.
-pub(crate) async fn is_revoked(client: &Client, user: &str, certificate: &[u8]) -> Result<bool> {
+/// Whether the API server would reject the DER `certificate` of `user` as revoked. It tells that only to a
+/// kubelet, so `kubelet` must have the credentials of one.
+pub(crate) async fn is_revoked(kubelet: &Client, user: &str, certificate: &[u8]) -> Result<bool> {
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
         "spec": {
@@ -55,7 +56,7 @@ pub(crate) async fn is_revoked(client: &Client, user: &str, certificate: &[u8]) 
     });
 
     let target = Target::of::<SubjectAccessReview>();
-    let response = client.create(&target, review.to_string().into(), &WriteOptions::default()).await?;
+    let response = kubelet.create(&target, review.to_string().into(), &WriteOptions::default()).await?;
     let response: Value = serde_json::from_slice(&response)?;
     Ok(response["status"]["reason"].as_str().is_some_and(|reason| reason.starts_with(REVOKED)))
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::Client;
+use client::{Client, Credentials};
 
 use super::host::Host;
 use super::{Binaries, leaves};
@@ -21,8 +21,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 impl Host {
     /// A client with this host's credentials, for the first API server that is ready.
     pub(crate) async fn connect(&self) -> Result<Client> {
+        self.connect_with(&leaves::credentials(self)?).await
+    }
+
+    /// As [`Self::connect`], with the credentials of this host's kubelet.
+    pub(crate) async fn connect_as_kubelet(&self) -> Result<Client> {
+        let certificate = Some(leaves::identity(self, leaves::KUBELET_CLIENT)?);
+        self.connect_with(&Credentials { certificate, ..Credentials::default() }).await
+    }
+
+    async fn connect_with(&self, credentials: &Credentials) -> Result<Client> {
         let (ca, servers) = (files::read(&self.pki("ca.crt"))?, self.api_servers());
-        let found = first_ready(&servers, &ca, &leaves::credentials(self)?, CONNECT_TIMEOUT).await;
+        let found = first_ready(&servers, &ca, credentials, CONNECT_TIMEOUT).await;
         Ok(found.context("no API server is ready; `wladm status` on the control planes shows why")?.1)
     }
 

@@ -153,11 +153,13 @@ impl Transfers {
             found.as_ref().is_some_and(cluster::is_ready),
             "the node {node} is not Ready, or was removed"
         );
+        let reviewer = self.host.connect_as_kubelet().await.context("cannot ask for revoked certificates")?;
+
         let own = &self.host.machine;
         let invitation = format!("{}/{:032x}", own.name, rand::random::<u128>());
         annotate(&self.client, node, annotation, Some(invitation.clone())).await?;
         let user = Revocation::node(node).user;
-        let is_revoked = async |leaf: &[u8]| revocations::is_revoked(&self.client, &user, leaf).await;
+        let is_revoked = async |leaf: &[u8]| revocations::is_revoked(&reviewer, &user, leaf).await;
         let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation, is_revoked)).await;
         annotate(&self.client, node, annotation, None).await?;
         accepted.map_err(|_| {
