@@ -88,5 +88,8 @@ pub async fn run(command: TokenCommand) -> Result<()> {
 /// The command by which a host joins through this control plane.
 pub(crate) fn join_command(host: &Host, token: &Token) -> String {
     let role = if token.key.is_some() { " --control-plane" } else { "" };
-    format!("wladm join {} --token {token}{role}", SocketAddr::new(host.machine.address, API_PORT))
+    let server = SocketAddr::new(host.machine.address, API_PORT).to_string();
+    // zsh takes an IPv6 address's brackets for a pattern. A script that splits the output into words would keep quotes.
+    let server = if stdout().is_terminal() { process::terminal::word(&server) } else { server };
+    format!("wladm join {server} --token {token}{role}")
 }

@@ -263,7 +263,9 @@ fn as_root(script: &str, has_password: bool) -> String {
 
 impl std::fmt::Display for Unreachable {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "cannot log in; run `{}` to see why", command!("ssh {}", self.0))
+        let words = destination_arguments(&self.0).into_iter().filter(|word| word != "--");
+        let words = Vec::from_iter(words.map(|word| process::terminal::word(&word)));
+        write!(formatter, "cannot log in; run `ssh {}` to see why", words.join(" "))
     }
 }
 

@@ -201,6 +201,11 @@ fn of_cluster(observed: &Observed, view: &ClusterView) -> Vec<Difference> {
                 "the API servers reject the worker's certificate: it was revoked, or the node was removed";
             return vec![Difference::fault("Unauthorized", cause, certificates::readmission(own)).on(own)];
         }
+        // A host that has lost its own address needs no other control plane.
+        let failures = observed.member(own).map(|member| &member.failures[..]).unwrap_or_default();
+        if failures.iter().any(|failure| failure.reason == "AddressChanged") {
+            return vec![unreadable(error, "first fix this host's address")];
+        }
         return vec![unreadable(error, RECONNECT_HINT)];
     }
     found.extend(of_control_planes(&view.control_planes));
