@@ -21,8 +21,8 @@ use crate::machine::{API_PORT, Machine};
 pub(crate) const NAME: &str = "windlass-cluster";
 /// The Secret with the part of the record that a join token may read.
 const FOR_TOKENS: &str = "windlass-join";
-/// The format in the Secret and in each host's copy.
-pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 1 };
+/// The format in the Secret and in each host's copy. Version 2 has configuration fields that came after 0.4.0.
+pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 2 };
 const ENTRY: &str = "cluster.json";
 
 /// The entries of a Secret.
@@ -67,7 +67,7 @@ impl ClusterRecord {
     pub(crate) async fn share_with_tokens(client: &Client) -> Result<()> {
         let mut cluster = Self::fetch(client).await?;
         loop {
-            let json = ByteString(FORMAT.encode(&cluster.for_tokens())?.into());
+            let json = ByteString(cluster.for_tokens().encode()?.into());
             let copy = |data: &mut Data| {
                 data.insert(ENTRY.to_owned(), json.clone());
                 Ok(())
@@ -89,6 +89,12 @@ impl ClusterRecord {
         copy
     }
 
+    /// Serializes the record in the oldest version that holds it. An earlier release would take a new field for damage.
+    pub(crate) fn encode(&self) -> Result<String> {
+        let version = if self.config.has_new_fields() { FORMAT.version } else { 1 };
+        Format { version, ..FORMAT }.encode(self)
+    }
+
     /// Decodes and validates the record in a Secret's entries.
     pub(crate) fn from_data(data: &Data) -> Result<Self> {
         let origin = format!("the Secret {NAMESPACE}/{NAME}");
@@ -100,7 +106,7 @@ impl ClusterRecord {
 
     /// Stores the record unless the cluster has one already.
     pub(crate) async fn publish(&self, client: &Client) -> Result<()> {
-        let json = FORMAT.encode(self)?;
+        let json = self.encode()?;
         let create = |data: &mut Data| {
             data.entry(ENTRY.to_owned()).or_insert_with(|| ByteString(json.clone().into()));
             Ok(())
@@ -114,7 +120,7 @@ impl ClusterRecord {
         let change = |data: &mut Data| {
             let mut cluster = Self::from_data(data)?;
             change(&mut cluster)?;
-            data.insert(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster)?.into()));
+            data.insert(ENTRY.to_owned(), ByteString(cluster.encode()?.into()));
             Ok(())
         };
         let updated = Self::from_data(&update_secret(client, NAME, change).await?)?;
@@ -205,15 +211,22 @@ mod tests {
             config: ClusterConfig { name: name.to_owned(), ..ClusterConfig::default() },
             ..ClusterRecord::default()
         };
-        [(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster).unwrap().into()))].into()
+        [(ENTRY.to_owned(), ByteString(cluster.encode().unwrap().into()))].into()
     }
 
     #[test]
-    fn a_record_of_0_4_0_is_written_as_it_was_read() {
+    fn a_record_of_0_4_0_keeps_its_version_until_it_gains_a_field() {
         let stored = include_str!("../../testdata/cluster-record-v1.json");
         let record =
             ClusterRecord::from_data(&[(ENTRY.to_owned(), ByteString(stored.into()))].into()).unwrap();
-        assert_eq!(FORMAT.encode(&record).unwrap(), stored);
+        assert_eq!(record.encode().unwrap(), stored);
+
+        let mut extended = record;
+        extended.config.pod_mtu = Some(1400);
+        let json = extended.encode().unwrap();
+        let earlier = Format { version: 1, ..FORMAT }.decode::<Cluster>(json.as_bytes(), "the record");
+        assert!(earlier.unwrap_err().to_string().contains("version 2 is newer"));
+        assert_eq!(FORMAT.decode::<ClusterRecord>(json.as_bytes(), "the record").unwrap(), extended);
     }
 
     #[tokio::test]
@@ -238,7 +251,7 @@ mod tests {
             "{a.example: {mirrors: ['https://u:hunter2@m'], username: u, password: hunter2}}",
         )
         .unwrap();
-        assert!(!FORMAT.encode(&cluster.for_tokens()).unwrap().contains("hunter2"));
+        assert!(!cluster.for_tokens().encode().unwrap().contains("hunter2"));
 
         let objects = api::yaml::documents(include_str!("../../../deploy/manifests/join.yaml")).unwrap();
         let bindings = objects

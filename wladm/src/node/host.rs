@@ -126,7 +126,7 @@ impl Host {
 
     /// Writes `cluster.json` alone.
     pub(crate) fn save_cluster(&self) -> Result<()> {
-        files::write_secret(&self.path(CLUSTER), record::FORMAT.encode(&self.cluster)?).map(drop)
+        files::write_secret(&self.path(CLUSTER), self.cluster.encode()?).map(drop)
     }
 
     /// Writes `settings.json`.
