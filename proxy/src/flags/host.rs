@@ -16,8 +16,8 @@ pub struct HostArgs {
     /// and UDP do not.
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
     pub vxlan_checksum_offload: bool,
-    /// Largest packet that pods send, for a path between nodes that carries less than their interfaces do. It only
-    /// lowers the MTU that follows from the interface and the tunnel. At least 576, or 1280 with IPv6.
+    /// Upper limit of the pod MTU, for networks whose path MTU is below the interface's. At least 576, or
+    /// 1280 with IPv6.
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(576..=65535))]
     pub pod_mtu: Option<u32>,
     /// File with the node's private key, as `wg genkey` prints it; required with --pod-network=wireguard.
