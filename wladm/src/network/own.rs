@@ -147,7 +147,7 @@ fn choose(ipv4: bool, peer: Option<IpAddr>, routes: &[Route], candidates: Vec<Ca
 }
 
 /// Whether `address` means something only within a site or a VPN.
-fn is_private(address: IpAddr) -> bool {
+pub(crate) fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_private() || SHARED.contains(&address),
         IpAddr::V6(v6) => v6.is_unique_local(),

@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use super::host::Host;
 use crate::config::ClusterConfig;
 use crate::machine::{API_PORT, Machine};
+use crate::network::own::is_private;
 use crate::network::probes;
 use crate::pki::certificate::Certificate;
 
@@ -103,14 +104,6 @@ pub(crate) fn remedy() -> String {
 pub(crate) async fn observe(host: &Host) -> Vec<Observation> {
     let others = host.cluster.control_planes.iter().filter(|machine| machine.name != host.machine.name);
     join_all(others.map(|machine| observe_from(host, machine))).await.concat()
-}
-
-/// Whether the internet has no route to `address`: RFC 1918, 4193 and 6598.
-pub(crate) fn is_private(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_private() || matches!(address.octets(), [100, 64..128, ..]),
-        IpAddr::V6(address) => address.is_unique_local(),
-    }
 }
 
 async fn observe_from(host: &Host, machine: &Machine) -> Vec<Observation> {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::Findings;
 use crate::cluster;
 use crate::machine::ETC;
-use crate::network::probes;
+use crate::network::{own, probes};
 use crate::node::host::Host;
 use crate::node::nat::{self, Nat, Observation, PAGE};
 
@@ -83,7 +83,7 @@ fn private_workers<'a>(nodes: &'a [Node], host: &Host) -> impl Iterator<Item = (
     };
     nodes.iter().filter(is_other_worker).filter(|node| cluster::is_ready(node)).filter_map(|node| {
         let address = cluster::addresses(node).find_map(|text| text.parse().ok())?;
-        nat::is_private(address).then(|| (node.name(), address))
+        own::is_private(address).then(|| (node.name(), address))
     })
 }
 
