@@ -46,7 +46,7 @@ pub mod suggestion;
 mod task;
 pub mod text;
 pub mod toml;
-mod volume_move;
+mod volumes;
 
 pub use compat::*;
 

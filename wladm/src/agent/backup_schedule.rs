@@ -17,8 +17,6 @@ use super::volume_copies::Keeper;
 use crate::backups::blocking::detached;
 use crate::backups::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
 use crate::backups::s3::Bucket;
-use crate::backups::volumes::copies::{self, Retention};
-use crate::backups::volumes::{self, Transfers};
 use crate::backups::{annotations, save, store_binary};
 use crate::config::S3Config;
 use crate::health::backups::{Report, Series, annotation};
@@ -26,7 +24,10 @@ use crate::machine::ETC;
 use crate::node::host::Host;
 use crate::task::{self, HostWatch};
 use crate::terminal::excerpt;
-use crate::volume_move::backup_stop::BackupStop;
+use crate::volumes::backup;
+use crate::volumes::backup::stop::BackupStop;
+use crate::volumes::copies::{self, Retention};
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 /// Delay from the setup of a host to its first backup, unless the interval is shorter.
 const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
@@ -261,16 +262,16 @@ impl Runner {
         let source = match self.series {
             Series::State => None,
             Series::Volumes => {
-                let transfers = Transfers::listen(host, self.client.clone(), volumes::IDLE_TIMEOUT).await?;
-                Some(volumes::Source::new(transfers, BackupStop::default()))
+                let transfers = Transfers::listen(host, self.client.clone(), IDLE_TIMEOUT).await?;
+                Some(backup::Source::new(transfers, BackupStop::default()))
             }
         };
-        let has_paused = source.as_ref().map(volumes::Source::has_paused).unwrap_or_default();
+        let has_paused = source.as_ref().map(backup::Source::has_paused).unwrap_or_default();
 
         let saved = save::from_store(host, SCHEDULED, None, source).await;
         if let Ok(saved) = &saved {
             info!(path = %saved.path.display(), "wrote a backup");
-            self.unsaved = volumes::failures(&saved.volumes).inspect(|text| error!("{text}"));
+            self.unsaved = backup::failures(&saved.volumes).inspect(|text| error!("{text}"));
         }
 
         let failure = saved.as_ref().err().map(|error| format!("{error:#}"));

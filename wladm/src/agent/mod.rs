@@ -36,8 +36,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::backups::volumes::copies::mirror;
-use crate::backups::volumes::transfer::MOVE_INVITATION;
 use crate::health::host_report::HostReport;
 use crate::machine::{ETC, LOCAL_API};
 use crate::node::host::Host;
@@ -45,6 +43,8 @@ use crate::node::journal::JournalFile;
 use crate::node::leaves::SUPER_ADMIN_CONF;
 use crate::node::supervisor::fence::Fence;
 use crate::task::spawn_restarting;
+use crate::volumes::copies::mirror;
+use crate::volumes::transfer::MOVE_INVITATION;
 
 /// Runs until a signal.
 pub async fn run() -> Result<()> {
@@ -100,10 +100,10 @@ pub async fn run() -> Result<()> {
     spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
     let own = (client.clone(), current.clone());
     spawn_restarting(&drain, "held-addresses", move || held_addresses::run(own.0.clone(), own.1.clone()));
-    crate::backups::volumes::spawn_agent(
+    crate::volumes::agent::spawn(
         &client,
         &current,
-        &[(MOVE_INVITATION, crate::volume_move::agent::serve), (mirror::INVITATION, mirror::serve)],
+        &[(MOVE_INVITATION, crate::volumes::moves::agent::serve), (mirror::INVITATION, mirror::serve)],
         &drain,
     );
     let last = current.clone();
@@ -115,7 +115,7 @@ pub async fn run() -> Result<()> {
         let own = client.clone();
         spawn_restarting(&drain, "ingress-ports", move || ingress_ports::run(own.clone()));
         backup_schedule::spawn(&client, &current, &drain);
-        crate::volume_move::recovery::spawn(&client, &current, &drain);
+        crate::volumes::moves::abandoned::spawn(&client, &current, &drain);
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(usable.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };
         let own = approver.clone();

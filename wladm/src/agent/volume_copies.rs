@@ -17,10 +17,10 @@ use tracing::{info, warn};
 
 use crate::backups::blocking::detached;
 use crate::backups::catalog::Name;
-use crate::backups::volumes::copies::{Directory, Holdings, Retention, local, mirror};
-use crate::backups::volumes::volume::Volume;
-use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
 use crate::node::host::Host;
+use crate::volumes::copies::{Directory, Holdings, Retention, local, mirror};
+use crate::volumes::model::Volume;
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a command may hold the port of transfers before that counts as a failure.

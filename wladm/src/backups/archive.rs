@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::encryption::Identities;
 use super::framing;
-use super::volumes::{self, Entry};
 use crate::cluster::record::ClusterRecord;
 use crate::pki::keys::{CAS, Keys};
+use crate::volumes::backup::{self, Entry};
 
 /// The metadata and keys of an archive.
 #[derive(Clone, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ impl Archive {
         let mut archive =
             Self { path: path.to_owned(), manifest, sum, volumes: Vec::new(), file, identities };
         if archive.manifest.has_volumes {
-            let entries = volumes::read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
+            let entries = backup::read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
             archive.volumes = entries.context("its volumes are damaged")?;
         }
         Ok(archive)

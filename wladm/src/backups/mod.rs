@@ -11,7 +11,6 @@ pub(crate) mod s3;
 pub(crate) mod save;
 pub(crate) mod space;
 pub(crate) mod store_binary;
-pub(crate) mod volumes;
 
 mod framing;
 #[cfg(test)]

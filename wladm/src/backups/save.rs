@@ -18,11 +18,11 @@ use super::archive::{Archive, Manifest};
 use super::blocking::detached;
 use super::catalog::{self, INCOMPLETE, Name, VOLUMES};
 use super::store_binary::{self, StoreBinary};
-use super::volumes::copies::Index;
-use super::volumes::{self, Entry, Source};
 use super::{encryption, framing};
 use crate::node::host::Host;
 use crate::node::{data_links, members};
+use crate::volumes::backup::{self, Entry, Source};
+use crate::volumes::copies::Index;
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
 /// The age from which an empty temporary file has no writer that is about to lock it.
@@ -173,7 +173,7 @@ impl PartialArchive {
                     None => framing::write(out, &manifest, fill),
                     Some(transfers) => {
                         framing::write_version(framing::VERSION, out, &manifest, fill, |out| {
-                            volumes::save_all(transfers, out, &self.file)
+                            backup::save_all(transfers, out, &self.file)
                         })
                     }
                 })?;
@@ -200,7 +200,7 @@ impl PartialArchive {
         let Some(mut name) = self.name.clone().filter(|_| self.manifest.has_volumes) else {
             return self.path.clone();
         };
-        name.reason += if volumes::failures(entries).is_some() { INCOMPLETE } else { VOLUMES };
+        name.reason += if backup::failures(entries).is_some() { INCOMPLETE } else { VOLUMES };
         self.path.with_file_name(name.to_string())
     }
 }

@@ -16,7 +16,6 @@ use super::catalog::{self, Name, SCHEDULED};
 use super::encryption::{self, Identities};
 use super::framing;
 use super::save::PartialArchive;
-use super::volumes::copies;
 use crate::config::Component;
 use crate::health::backups::Series;
 use crate::machine::PKI;
@@ -25,6 +24,7 @@ use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::pki::keys::Keys;
 use crate::store::history::LocalHistory;
+use crate::volumes::copies;
 
 fn host() -> (TempDir, Host) {
     let root = tempfile::tempdir().unwrap();

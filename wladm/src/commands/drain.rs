@@ -5,13 +5,13 @@ use client::{Client, Object, PatchKind};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
-use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
 use crate::progress::Timeout;
-use crate::volume_move::inventory::{self, Inventory, is_transient, loses_claim};
-use crate::volume_move::mover::{Mover, check_evictions};
+use crate::volumes::inventory::{self, Inventory, is_transient, loses_claim};
+use crate::volumes::model::Volume;
+use crate::volumes::moves::mover::{Mover, check_evictions};
 
 /// Cordons a Ready node, moves its volumes if asked to, and evicts its pods.
 pub(super) async fn run(

@@ -10,18 +10,19 @@ use super::backup::RecoverArgs;
 use super::model::{Difference, Severity};
 use super::volume_import::ImportArgs;
 use crate::backups::space;
-use crate::backups::volumes::copies::Directory;
-use crate::backups::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
-use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
 use crate::health::Failure;
 use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::suggestion::adapt;
 use crate::text::age;
-use crate::volume_move::adopt::Adoption;
-use crate::volume_move::inventory::{self, Inventory};
-use crate::volume_move::mover::Mover;
-use crate::volume_move::{protocol, repair};
+use crate::volumes::copies::Directory;
+use crate::volumes::inventory::{self, Inventory};
+use crate::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
+use crate::volumes::moves::mover::Mover;
+use crate::volumes::moves::protocol;
+use crate::volumes::recover::adopt::Adoption;
+use crate::volumes::recover::repair;
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 /// The subcommands of `wladm volume`.
 #[derive(Debug, Subcommand)]

@@ -16,13 +16,14 @@ use serde_json::{Value, json};
 use super::volume::claim_key;
 use crate::backups::blocking::detached;
 use crate::backups::space;
-use crate::backups::volumes::import::Source;
-use crate::backups::volumes::location::report::Contents;
-use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
-use crate::backups::volumes::volume::{IMPORTING, PROVISIONER, Volume};
-use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
+use crate::volumes::import::Source;
+use crate::volumes::location::report::Contents;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
+use crate::volumes::model::{IMPORTING, PROVISIONER, Volume};
+use crate::volumes::recover::restore;
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// The smallest size that the provisioner enforces.

@@ -5,13 +5,14 @@
 // The included modules name this crate.
 extern crate self as process;
 
-mod backup;
+mod backups;
 #[path = "../../../../lib/process/src/remove.rs"]
 mod remove;
+mod transfer;
 
 use remove::remove_tree;
 
 windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
-    backup::volumes::check_chunks(input);
-    backup::volumes::check_records(input);
+    transfer::check_chunks(input);
+    transfer::check_records(input);
 });

@@ -8,12 +8,12 @@ use jiff::Timestamp;
 use super::source::S3Args;
 use crate::backups::catalog::{self, Name};
 use crate::backups::s3::Bucket;
-use crate::backups::volumes::copies::{self, Index};
 use crate::backups::{archive, space};
 use crate::config::{BuiltIn, S3Url};
 use crate::health::backups::Series;
 use crate::node::host::Host;
 use crate::terminal::excerpt;
+use crate::volumes::copies::{self, Index};
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Row {

@@ -14,13 +14,15 @@ use clap::{Args, Subcommand};
 use crate::backups::archive::Archive;
 use crate::backups::s3::Bucket;
 use crate::backups::store_binary::StoreBinary;
-use crate::backups::volumes::{self, Transfers};
 use crate::backups::{local_data, save};
 use crate::config::S3Url;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
-use crate::volume_move::backup_stop::BackupStop;
+use crate::volumes::backup;
+use crate::volumes::backup::stop::BackupStop;
+use crate::volumes::copies;
+use crate::volumes::transfer::Transfers;
 pub use recover::RecoverArgs;
 pub(crate) use restore::journal::unfinished_restore;
 pub use restore::{RestoreArgs, restore};
@@ -89,7 +91,7 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         progress.show("Writing and verifying the archive, with the volumes of all nodes");
         let idle_timeout = Duration::from_secs(args.timeout.timeout);
         let transfers = Transfers::listen(host, host.connect().await?, idle_timeout).await?;
-        save::from_store(host, "manual", output, Some(volumes::Source::new(transfers, BackupStop::default())))
+        save::from_store(host, "manual", output, Some(backup::Source::new(transfers, BackupStop::default())))
             .await?
     } else {
         progress
@@ -97,7 +99,7 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
             .await?
     };
     if args.volumes {
-        progress.note(&volumes::describe(&saved.volumes));
+        progress.note(&backup::describe(&saved.volumes));
     }
     let mut location = saved.path.display().to_string();
     // The bucket's credentials are in the API, which needs a quorum.
@@ -107,7 +109,7 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         let upload = async {
             let bucket = Bucket::of_cluster(host, &host.connect().await?, s3).await?;
             bucket.upload(&saved.path, &name).await?;
-            volumes::copies::bucket::add_index(&bucket, &saved.path).await
+            copies::bucket::add_index(&bucket, &saved.path).await
         };
         upload.await.with_context(|| format!("the archive is only at {location}"))?;
         progress.note(&format!("A copy stays at {location}."));
@@ -118,7 +120,7 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         eprintln!("The archive holds all of the cluster's keys: keep a copy on another host, as a secret.");
     }
     println!("{location}");
-    volumes::failures(&saved.volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
+    backup::failures(&saved.volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
 }
 
 fn verify(archive: &Archive) -> Result<()> {
@@ -134,7 +136,7 @@ fn verify(archive: &Archive) -> Result<()> {
     println!("Control planes:  {}", comma_separated(planes));
     println!("State:           {} keys at revision {}", summary.keys, summary.revision);
     if manifest.has_volumes {
-        println!("\n{}", volumes::describe(&archive.volumes));
+        println!("\n{}", backup::describe(&archive.volumes));
     }
     Ok(())
 }

@@ -14,17 +14,18 @@ use super::source::{self, SourceArgs};
 use crate::backups::archive::Archive;
 use crate::backups::blocking::detached;
 use crate::backups::catalog::Name;
-use crate::backups::volumes::copies::{Directory, Located, mirror};
-use crate::backups::volumes::restore::inconsistency;
-use crate::backups::volumes::volume::{self, Volume};
-use crate::backups::volumes::{Transfers, read_sections};
 use crate::commands::prompt;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 use crate::terminal::excerpt;
 use crate::text::age;
-use crate::volume_move::failover::{Failover, Group, Stranded};
+use crate::volumes::backup::read_sections;
+use crate::volumes::copies::{Directory, Located, mirror};
+use crate::volumes::model::{self, Volume};
+use crate::volumes::recover::failover::{Failover, Group, Stranded};
+use crate::volumes::recover::restore::inconsistency;
+use crate::volumes::transfer::Transfers;
 
 /// Flags of `wladm volume recover`.
 #[derive(Args, Debug)]
@@ -103,7 +104,7 @@ impl Recovery {
         if failover.finish().context("the data is recovered, but not all pods are ready")? {
             println!("The pods are ready.");
         }
-        ensure!(failed.is_empty(), "not recovered: {}", volume::names(&failed));
+        ensure!(failed.is_empty(), "not recovered: {}", model::names(&failed));
         suggest!(
             "If {} returns, its copies are kept, and no pod uses them. If it is gone, run `{remove}`, \
              unless you have done so.",
@@ -215,7 +216,7 @@ impl Recovery {
                 || recovered.iter().any(|volume| !volume.is_recovered_to(first.created))
                 || stranded.iter().any(is_left_behind);
 
-            let names = volume::names(stranded.iter().chain(recovered));
+            let names = model::names(stranded.iter().chain(recovered));
             let mix = format!("{names} share a workload, and their copies are of different times");
             let is_deliberate = chosen.len() == 1 && !self.args.claim.is_empty();
             if is_mixed && is_deliberate {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::inventory::{Inventory, Metadata};
 use super::report::Report;
-use crate::backups::volumes::volume::PROVISIONER;
+use crate::volumes::model::PROVISIONER;
 
 const LOCAL_PATH: &str = "rancher.io/local-path";
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

@@ -11,7 +11,6 @@ use k8s_openapi::api::core::v1::Node;
 pub use self::compat::{NodeCommand, run};
 use super::drain;
 use super::model::{observe, quorum};
-use crate::backups::volumes::location::{RESPONSE_TIMEOUT, Survey};
 use crate::cluster::eviction::GracePeriod;
 use crate::cluster::record::ClusterRecord;
 use crate::cluster::{self, claims};
@@ -21,8 +20,9 @@ use crate::node::host::Host;
 use crate::node::members::Store;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
-use crate::volume_move::inventory::unfinished_move;
-use crate::volume_move::repair;
+use crate::volumes::inventory::unfinished_move;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
+use crate::volumes::recover::repair;
 
 /// The subcommands of `wladm node`.
 #[derive(Debug, Subcommand)]

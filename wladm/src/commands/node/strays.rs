@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use client::Object;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::backups::volumes::location::{Finding, Impact, Survey};
 use crate::commands::model::bullets;
+use crate::volumes::location::{Finding, Impact, Survey};
 
 /// Fails if the node has such data that may be the only copy, or lacks data that a drain would have to move.
 pub(super) fn ensure_none(survey: &Survey, node: &str) -> Result<()> {

@@ -23,7 +23,7 @@ use crate::node::{hardened, leaves, services};
 use crate::orders::order::{self, Order};
 use crate::progress::Progress;
 use crate::store::history::{LocalHistory, exchange};
-use crate::volume_move::restored;
+use crate::volumes::recover::restored;
 
 /// The bump of a snapshot whose revision is ahead of the clock.
 const FALLBACK_BUMP: i64 = 1_000_000_000;

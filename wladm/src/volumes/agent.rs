@@ -1,0 +1,144 @@
+//! A node's end of volume transfers: watches its Node for invitations, and serves one request for each.
+
+use std::fmt::Debug;
+use std::io::{BufWriter, Read, Write};
+use std::slice;
+use std::sync::Mutex;
+
+use anyhow::{Result, anyhow};
+use client::{Client, ListOptions, Target};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use process::Drain;
+use serde::Serialize;
+use tokio::sync::Semaphore;
+use tokio::sync::watch::{Sender, channel};
+use tracing::{info, warn};
+
+use super::backup::pause::{hold, runner};
+use super::demand::Demand;
+use super::layout::{self, Destination};
+use super::location::reporter;
+use super::model::Volume;
+use super::transfer::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
+use super::transfer::{self, Connection, INVITATION, Request, respond};
+use crate::backups::blocking::detached;
+use crate::cluster::watch::next_change;
+use crate::node::host::Host;
+use crate::task::{HostWatch, spawn_restarting};
+
+/// A backup that runs hooks takes two.
+const MAX_TRANSFERS: usize = 8;
+
+static TRANSFERS: Semaphore = Semaphore::const_new(MAX_TRANSFERS);
+/// Restores share a staging directory.
+static RESTORING: Mutex<()> = Mutex::new(());
+
+/// Serves the request that follows an invitation. Blocks.
+type Serve = fn(&Host, &str) -> Result<()>;
+/// Further protocols, each with the annotation of its invitations.
+type Protocols = &'static [(&'static str, Serve)];
+
+/// Starts the agent's tasks that report, send and receive this node's volumes.
+pub(crate) fn spawn(client: &Client, current: &HostWatch, others: Protocols, drain: &Drain) {
+    let (publish, nodes) = channel(Node::default());
+    spawn_restarting(drain, "volume-report", {
+        let client = client.clone();
+        let current = current.clone();
+        move || reporter::run(client.clone(), current.clone(), nodes.clone())
+    });
+
+    spawn_restarting(drain, "post-hooks", {
+        let current = current.clone();
+        move || runner::run_pending(current.clone())
+    });
+
+    let (client, current) = (client.clone(), current.clone());
+    spawn_restarting(drain, "volume-transfer", move || {
+        watch(client.clone(), current.clone(), others, publish.clone())
+    });
+}
+
+async fn watch(client: Client, current: HostWatch, others: Protocols, publish: Sender<Node>) -> Result<()> {
+    let fields = format!("metadata.name={}", current.borrow().machine.name);
+    let mut events =
+        client.watch(&Target::of::<Node>(), &ListOptions { fields, ..ListOptions::default() }).await?;
+    let protocols = [(INVITATION, serve as Serve)].into_iter().chain(others.iter().copied());
+    let mut protocols = Vec::from_iter(protocols.map(|(name, serve)| (name, serve, String::new())));
+
+    while let Some(event) = next_change(&mut events).await? {
+        let node: Node = client::decode(&event.object)?;
+        publish.send_replace(node.clone());
+
+        let mut annotations = node.metadata.annotations.unwrap_or_default();
+        for (name, serve, last) in &mut protocols {
+            let Some(invitation) = annotations.remove(*name).filter(|invitation| invitation != last) else {
+                continue;
+            };
+            last.clone_from(&invitation);
+            let permit = TRANSFERS.acquire().await?;
+            let host = current.borrow().clone();
+            let serve = *serve;
+            let publish = publish.clone();
+            // A transfer outlives this watch.
+            drop(detached(move || {
+                let _permit = permit;
+                let served = serve(&host, &invitation);
+                // The reporter reads the disk again.
+                publish.send_modify(|_| {});
+                served.inspect_err(|error| warn!("a volume transfer failed: {error:#}"))
+            }));
+        }
+    }
+    Ok(())
+}
+
+fn serve(host: &Host, invitation: &str) -> Result<()> {
+    let mut connection = transfer::dial(host, invitation)?;
+    match read_line(&mut connection)? {
+        Request::Save(volume) => send(&mut connection, &volume, layout::begin_copy(slice::from_ref(&volume))),
+        Request::Hold(request) => hold::serve(&mut connection, host, request),
+        Request::SaveSince { volume, since } => send(&mut connection, &volume, since),
+        Request::Restore { volume, overwrite, demand } => {
+            let destination = Destination::new(host, &volume, overwrite);
+            receive(&mut connection, &destination, demand, |data| destination.write(data))
+        }
+        Request::Import { volume, overwrite, demand, format } => {
+            let destination = Destination::new(host, &volume, overwrite);
+            receive(&mut connection, &destination, demand, |data| {
+                destination.import(data, format, demand.size)
+            })
+        }
+    }
+}
+
+fn send(connection: &mut Connection, volume: &Volume, since: Timestamp) -> Result<()> {
+    let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(connection.get_mut()));
+    let packed = layout::read(volume, since, &mut chunks);
+    chunks.flush()?;
+    chunks.into_parts().0.finish()?;
+    let stats = respond(connection, packed)?;
+    info!(volume = volume.name(), stats.bytes, "sent a volume for a backup");
+    Ok(())
+}
+
+fn receive<T: Debug + Serialize>(
+    connection: &mut Connection,
+    destination: &Destination<'_>,
+    demand: Demand,
+    write: impl FnOnce(&mut dyn Read) -> Result<T>,
+) -> Result<()> {
+    let Ok(_guard) = RESTORING.try_lock() else {
+        return respond(connection, Err(anyhow!("another volume is being restored on that node")));
+    };
+    if !respond(connection, destination.admits(demand))? {
+        return Ok(());
+    }
+
+    let mut chunks = ChunkReader::new(connection);
+    let written = write(&mut chunks);
+    chunks.finish()?;
+    let result = respond(connection, written)?;
+    info!(path = %destination.path.display(), ?result, "restored a volume");
+    Ok(())
+}

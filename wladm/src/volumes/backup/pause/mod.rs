@@ -1,0 +1,348 @@
+//! Keeps pods from writing while a backup copies their volumes: by their [`hooks`], or by stopping them. Nothing here
+//! fails a backup. A [`Problem`] marks the copies, and becomes an Event of their claims.
+
+mod group;
+pub(crate) mod hold;
+mod hooks;
+pub(crate) mod runner;
+mod settings;
+mod time_shares;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use client::{Client, ListOptions, Target, WriteOptions};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tracing::warn;
+
+use self::hold::{Hold, HoldRequest};
+use self::hooks::PodHooks;
+use self::time_shares::TimeShares;
+use super::consistency::{Method, SavedCopy};
+use crate::cluster::eviction;
+use crate::config::BackupConfig;
+use crate::terminal::excerpt;
+use crate::volumes::model::Volume;
+use crate::volumes::recover::restore::current_claim;
+use crate::volumes::transfer::Transfers;
+use crate::volumes::transfer::tree::Stats;
+
+/// A post hook undoes its pre hook, so it always gets the default timeout of one.
+const MIN_POST_HOOK_TIME: Duration = Duration::from_secs(30);
+const MAX_REASON_CHARS: usize = 300;
+/// Events of one claim in one backup.
+const MAX_EVENTS: usize = 4;
+
+/// Stops the pods of volumes as a move does. Moves build on this module, so the backup's caller supplies it.
+pub(crate) trait PodStopper: Send {
+    /// Stops the pods within `limit`, and keeps new ones waiting. Blocks. The pods also resume if the stopper is
+    /// dropped, or its process dies.
+    fn stop(&mut self, transfers: &Transfers, volumes: &[Volume], limit: Duration) -> Result<()>;
+
+    /// Undoes `stop`, also one that failed, and waits up to `limit` for the pods to be ready again. Blocks.
+    fn resume(&mut self, transfers: &Transfers, limit: Duration) -> Result<()>;
+}
+
+/// Why hooks or a stop did not succeed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Problem {
+    reason: String,
+    /// A hook's output. It may hold secrets, so only its own namespace sees it.
+    stderr: String,
+}
+
+/// Pauses one group of volumes after the other, for one backup.
+pub(super) struct Pauser {
+    stopper: Box<dyn PodStopper>,
+    time: TimeShares,
+    consistent_copies: Option<bool>,
+    /// Set once a pod may have been stopped, or a hook run.
+    has_paused: Arc<AtomicBool>,
+}
+
+/// The state of one group during its copy.
+#[derive(Default)]
+pub(super) struct Pause {
+    hold: Option<Hold>,
+    /// By the volumes' names.
+    methods: BTreeMap<String, Method>,
+    problems: Vec<Problem>,
+    /// What the claims' owners should know, although it does not affect the copies.
+    warnings: Vec<String>,
+}
+
+/// The sorted `volumes` in groups that are each copied as of one instant.
+pub(super) async fn groups(client: &Client, volumes: &[Volume]) -> Vec<Vec<Volume>> {
+    let mut groups = Vec::new();
+    for neighbors in volumes.chunk_by(|left, right| namespace(left) == namespace(right)) {
+        let pods = match namespace(&neighbors[0]) {
+            Some(namespace) if neighbors.len() > 1 => active_pods(client, &namespace, None).await,
+            _ => Ok(Vec::new()),
+        };
+
+        // Each volume is then paused by itself.
+        let pods = pods.inspect_err(|error| warn!("cannot group volumes by their pods: {error:#}"));
+        groups.extend(group::group(neighbors, &pods.unwrap_or_default()));
+    }
+    groups
+}
+
+impl Pauser {
+    pub(super) fn new(stopper: Box<dyn PodStopper>, config: &BackupConfig) -> Self {
+        Self {
+            stopper,
+            time: TimeShares::new(config),
+            consistent_copies: config.consistent_copies,
+            has_paused: Arc::default(),
+        }
+    }
+
+    pub(super) fn has_paused(&self) -> Arc<AtomicBool> {
+        self.has_paused.clone()
+    }
+
+    /// Stops the group's pods or runs their pre hooks, as far as they ask for that. Blocks.
+    pub(super) fn begin(&mut self, transfers: &mut Transfers, group: &[Volume]) -> Pause {
+        let mut pause = Pause::default();
+        let Some((namespace, node)) = namespace(&group[0]).zip(group[0].node()) else { return pause };
+        let started = Instant::now();
+        let deadline = started + self.time.remaining(&namespace);
+        let site =
+            Site { group, namespace: &namespace, node, deadline, consistent_copies: self.consistent_copies };
+
+        // If the stop fails, hooks are the next best.
+        if let Err(error) = self.stop_pods(transfers, &site, &mut pause) {
+            pause.problems.push(error.context("its pods were not stopped").into());
+        }
+        if let Err(error) = self.run_pre_hooks(transfers, &site, &mut pause) {
+            pause.problems.push(error.context("its hooks did not run").into());
+        }
+
+        // Until the administrator opts in, a chart's annotations must not make its copies count for less than before.
+        if !pause.problems.is_empty()
+            && transfers.runtime.block_on(settings::is_off(&transfers.client, self.consistent_copies))
+        {
+            pause.warnings.extend(pause.problems.drain(..).map(|problem| problem.reason));
+        }
+
+        self.time.spend(namespace, started.elapsed());
+        pause
+    }
+
+    /// Runs the post hooks, lets the pods start, and tells the claims' owners of any problem. Blocks.
+    pub(super) fn end(&mut self, transfers: &Transfers, group: &[Volume], pause: &mut Pause) {
+        let Some(namespace) = namespace(&group[0]) else { return };
+        let started = Instant::now();
+
+        match pause.hold.take().map(Hold::release) {
+            Some(Ok(problems)) => pause.problems.extend(problems),
+            Some(Err(error)) if pause.methods.values().any(|method| *method == Method::Hooks) => {
+                pause.problems.push(error.context("its post hooks may have run during the copy").into());
+            }
+            _ => {}
+        }
+        if let Err(error) = self.stopper.resume(transfers, self.time.remaining(&namespace)) {
+            pause.warnings.push(format!("{error:#}"));
+        }
+        for volume in group {
+            if let Err(error) = transfers.runtime.block_on(pause.publish(&transfers.client, volume)) {
+                warn!(claim = volume.label(), "cannot record a backup's Event: {error:#}");
+            }
+        }
+
+        self.time.spend(namespace, started.elapsed());
+    }
+
+    fn stop_pods(&mut self, transfers: &mut Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
+        let client = transfers.client.clone();
+        let runtime = transfers.runtime.clone();
+        // A volume that no pod writes to needs no stop, so it is no problem that it gets none.
+        let unless_unused = |error| match runtime.block_on(site.pods(&client)) {
+            Ok(pods) if pods.is_empty() => Ok(()),
+            _ => Err(error),
+        };
+
+        let asking = match runtime.block_on(site.asking_for_stop(&client)) {
+            Ok(asking) if asking.is_empty() => return Ok(()),
+            Ok(asking) => asking,
+            Err(error) => return unless_unused(error),
+        };
+        let limit = match runtime.block_on(site.permit(&client)) {
+            Ok(limit) => limit,
+            Err(error) => return unless_unused(error),
+        };
+
+        // No pod stops for a copy that cannot be made. An earlier release's agent connects, which is enough.
+        let connection = HoldRequest::default().send(transfers, site.node)?;
+        _ = Hold::begin(connection).and_then(|(hold, _)| hold.release());
+
+        self.has_paused.store(true, Ordering::Relaxed);
+        if let Err(error) = self.stopper.stop(transfers, &asking, limit) {
+            pause.warnings.extend(
+                self.stopper.resume(transfers, Duration::ZERO).err().map(|error| format!("{error:#}")),
+            );
+            return unless_unused(error);
+        }
+        pause.methods.extend(asking.iter().map(|volume| (volume.name().to_owned(), Method::Stop)));
+        Ok(())
+    }
+
+    fn run_pre_hooks(&self, transfers: &mut Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
+        let mut request = HoldRequest {
+            volumes: site.group.to_vec(),
+            copy_limit: transfers.host.cluster.config.backup.node_timeout(),
+            post_limit: self.time.share(site.namespace).max(MIN_POST_HOOK_TIME),
+            ..HoldRequest::default()
+        };
+
+        let mut hooked = BTreeSet::new();
+        let pods = transfers.runtime.block_on(site.pods(&transfers.client))?;
+        for pod in pods.iter().filter(|pod| eviction::phase(pod) == "Running") {
+            match PodHooks::of(pod, &mut pause.warnings) {
+                Ok(None) => {}
+                Ok(Some(hooks)) => {
+                    request.pods.push(hooks);
+                    hooked.extend(
+                        site.group.iter().filter(|volume| group::uses(pod, volume)).map(Volume::name),
+                    );
+                }
+                Err(error) => pause.problems.push(error.into()),
+            }
+        }
+
+        if !request.pods.is_empty() {
+            match transfers.runtime.block_on(site.permit(&transfers.client)) {
+                Ok(limit) => request.pre_limit = limit,
+                Err(error) => {
+                    pause.problems.push(error.context("its hooks did not run").into());
+                    request.pods.clear();
+                }
+            }
+        }
+
+        if request.pods.is_empty() {
+            if site.group.len() > 1 {
+                match request.send(transfers, site.node).and_then(Hold::begin) {
+                    Ok((hold, _)) => pause.hold = Some(hold),
+                    Err(error) => pause
+                        .problems
+                        .push(error.context("its pod's claims are of different instants").into()),
+                }
+            }
+            return Ok(());
+        }
+
+        self.has_paused.store(true, Ordering::Relaxed);
+        let (hold, problems) = Hold::begin(request.send(transfers, site.node)?)?;
+        pause.hold = Some(hold);
+        pause.problems.extend(problems);
+        pause.methods.extend(hooked.into_iter().map(|name| (name.to_owned(), Method::Hooks)));
+        Ok(())
+    }
+}
+
+impl Pause {
+    /// The instant that the group's copies share, by their node's clock.
+    pub(super) fn since(&self) -> Option<Timestamp> {
+        self.hold.as_ref().map(|hold| hold.since)
+    }
+
+    /// The record of the copy of a volume in `group`, with the first problem so far.
+    pub(super) fn record(&self, volume: &Volume, group: &[Volume], stats: Stats) -> SavedCopy {
+        let reason = |problem: &Problem| excerpt(&problem.reason).chars().take(MAX_REASON_CHARS).collect();
+        SavedCopy {
+            stats,
+            method: self.methods.get(volume.name()).copied().unwrap_or_default(),
+            problem: self.problems.first().map(reason),
+            group: (group.len() > 1).then(|| group[0].name().to_owned()),
+        }
+    }
+
+    /// Records Events on the volume's claim, since its owner may not be able to run wladm.
+    async fn publish(&self, client: &Client, volume: &Volume) -> Result<()> {
+        let problems = self
+            .problems
+            .iter()
+            .map(|Problem { reason, stderr }| ("BackupMayBeInconsistent", format!("{reason}. {stderr}")));
+        let warnings = self.warnings.iter().map(|warning| ("BackupWarning", warning.clone()));
+        let claim = &volume.0["spec"]["claimRef"];
+        let target = Target::of::<Event>().in_namespace(&namespace(volume).unwrap_or_default());
+
+        for (reason, message) in problems.chain(warnings).take(MAX_EVENTS) {
+            let now = format!("{:.0}", Timestamp::now());
+            let event = json!({
+                "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": "backup."},
+                "involvedObject": {
+                    "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                    "namespace": claim["namespace"], "name": claim["name"], "uid": claim["uid"],
+                },
+                "type": "Warning", "reason": reason, "message": excerpt(message.trim_end()),
+                "source": {"component": "wladm"}, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+            });
+            client.create(&target, event.to_string().into(), &WriteOptions::default()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl From<anyhow::Error> for Problem {
+    fn from(error: anyhow::Error) -> Self {
+        Self { reason: format!("{error:#}"), stderr: String::new() }
+    }
+}
+
+/// A group of bound local volumes, and where it is.
+struct Site<'a> {
+    group: &'a [Volume],
+    namespace: &'a str,
+    node: &'a str,
+    /// When the namespace's time is used up.
+    deadline: Instant,
+    consistent_copies: Option<bool>,
+}
+
+impl Site<'_> {
+    /// The pods that use the volumes now. Earlier groups may have taken hours.
+    async fn pods(&self, client: &Client) -> Result<Vec<Pod>> {
+        let mut pods = active_pods(client, self.namespace, Some(self.node)).await?;
+        pods.retain(|pod| self.group.iter().any(|volume| group::uses(pod, volume)));
+        Ok(pods)
+    }
+
+    async fn asking_for_stop(&self, client: &Client) -> Result<Vec<Volume>> {
+        let mut asking = Vec::new();
+        for volume in self.group {
+            if settings::wants_stop(&current_claim(client, volume).await?)? {
+                asking.push(volume.clone());
+            }
+        }
+        Ok(asking)
+    }
+
+    /// The time that hooks or a stop may take. Fails if they may not run.
+    async fn permit(&self, client: &Client) -> Result<Duration> {
+        settings::ensure_enabled(client, self.consistent_copies).await?;
+
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        ensure!(!remaining.is_zero(), "the namespace has used up its time for hooks and stops");
+        Ok(remaining)
+    }
+}
+
+fn namespace(volume: &Volume) -> Option<String> {
+    volume.claim().map(|claim| claim.namespace)
+}
+
+async fn active_pods(client: &Client, namespace: &str, node: Option<&str>) -> Result<Vec<Pod>> {
+    let mut fields = "status.phase!=Succeeded,status.phase!=Failed".to_owned();
+    fields.extend(node.map(|node| format!(",spec.nodeName={node}")));
+
+    let options = ListOptions { fields, ..ListOptions::default() };
+    client.api::<Pod>().list(namespace, &options).await.context("cannot list its pods")
+}

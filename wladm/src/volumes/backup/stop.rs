@@ -1,0 +1,300 @@
+//! Stops the pods of volumes for a backup, as a move from their node to the same node that is never committed. So it
+//! excludes moves and other stops, and the agents of all releases let the pods resume if the backup dies.
+
+use std::fs::File;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use client::{Client, Key, Object};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
+
+use super::PodStopper;
+use crate::cluster::eviction;
+use crate::cluster::eviction::budgets::Pace;
+use crate::node::host::Host;
+use crate::progress::{Progress, Timeout};
+use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim, pods_on};
+use crate::volumes::journal::{Journal, Phase};
+use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::moves::live::pods_to_stop;
+use crate::volumes::moves::mover;
+use crate::volumes::transfer::Transfers;
+
+const LOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a budget may keep the stop from beginning.
+const BUDGET_TIMEOUT: Timeout = Timeout { timeout: 30 };
+/// No pod is evicted unless it has this long to stop: the default grace period.
+const MIN_STOP_TIME: Duration = Duration::from_secs(30);
+/// How long the backup waits for the pods, so that it does not stop an application's next replica too.
+const READY_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// The stop of one backup.
+#[derive(Default)]
+pub(crate) struct BackupStop {
+    /// The journal as it was created, and this host's lock for moves.
+    held: Option<(Journal, File)>,
+    /// The stopped pods that were ready.
+    awaited: Vec<Pod>,
+}
+
+impl PodStopper for BackupStop {
+    fn stop(&mut self, transfers: &Transfers, volumes: &[Volume], limit: Duration) -> Result<()> {
+        let stop =
+            async { timeout(limit, self.evict(&transfers.host, &transfers.client, volumes, limit)).await };
+        transfers.runtime.block_on(stop).unwrap_or_else(|_| {
+            let awaited = if self.held.is_some() { "them" } else { "another backup" };
+            Err(anyhow!("gave up waiting for {awaited} after {} s", limit.as_secs()))
+        })
+    }
+
+    fn resume(&mut self, transfers: &Transfers, limit: Duration) -> Result<()> {
+        let Some((own, _lock)) = self.held.take() else { return Ok(()) };
+        let awaited = std::mem::take(&mut self.awaited);
+        let client = &transfers.client;
+
+        transfers.runtime.block_on(async {
+            let stored =
+                release(client, &own).await.context("its pods resume once an agent has ended the stop")?;
+
+            // The journal stays meanwhile, so that no other backup stops the pods again, or their next replica.
+            let mut replaced = Ok(());
+            if !awaited.is_empty() && !limit.is_zero() {
+                let mut progress = Progress::new(Timeout { timeout: limit.min(READY_TIMEOUT).as_secs() });
+                let text = format!("Starting the pods of {}", own.volumes[0].label());
+                replaced =
+                    progress.until(&text, async || ensure_replaced(client, &own, &awaited).await).await;
+            }
+
+            if let Some(stored) = stored {
+                stored.delete(client).await.context("cannot delete the record of the stop")?;
+            }
+            replaced
+        })
+    }
+}
+
+impl BackupStop {
+    async fn evict(
+        &mut self,
+        host: &Host,
+        client: &Client,
+        volumes: &[Volume],
+        limit: Duration,
+    ) -> Result<()> {
+        let node = volumes[0].node().context("it is not a local volume")?;
+        let list = async || pods_to_stop(client, node, volumes).await;
+        let started = Instant::now();
+        let (mut journal, lock) = loop {
+            let lock = acquire(host, client).await?;
+            let deadline = Timestamp::now() + limit + host.cluster.config.backup.node_timeout();
+            let mut journal = Journal {
+                volumes: volumes.to_vec(),
+                backup_deadline: Some(deadline),
+                ..Journal::empty(host, node)
+            };
+
+            // A request that fails or is cancelled may still create the journal, which the agents then end.
+            match journal.save(client).await {
+                Ok(()) => break (journal, lock),
+                Err(error) if Journal::load(client).await?.is_none() => return Err(error),
+                Err(_) => {}
+            }
+        };
+        self.held = Some((journal.clone(), lock));
+
+        ensure_would_resume(client, node, volumes, &list().await?).await?;
+        eviction::check(client, list, Pace::Together, BUDGET_TIMEOUT).await?;
+
+        ensure!(
+            started.elapsed() + MIN_STOP_TIME <= limit,
+            "too little is left of the namespace's time for stops"
+        );
+
+        // An agent may have ended the stop meanwhile.
+        journal.save(client).await?;
+        for volume in volumes {
+            // The scheduler and the kubelet quote this as the node that a pod's volume is moving to.
+            mark(client, volume, Some(&format!("{node}, where a backup is copying it"))).await?;
+        }
+
+        self.awaited = list().await?.into_iter().filter(eviction::is_healthy).collect();
+        let text = format!("Stopping the pods of {}", volumes[0].label());
+        eviction::stop(
+            client,
+            &text,
+            list,
+            eviction::GracePeriod::OfPod,
+            Timeout { timeout: limit.as_secs() },
+        )
+        .await
+    }
+}
+
+/// Ends the stop of a backup that has died, or has outlasted its deadline.
+pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Journal) -> Result<()> {
+    let is_late = journal.backup_deadline.is_some_and(|deadline| deadline < Timestamp::now());
+    let lock = mover::lock();
+
+    // A backup that has ended since the journal was read has deleted it, so `abort` then fails before it changes anything.
+    if is_late || lock.is_ok() && !mover::is_attended(host, client, &journal).await? {
+        let journal = abort(client, journal).await?;
+        journal.delete(client).await?;
+        info!(journal.coordinator, "let the pods of an interrupted backup resume");
+    }
+    Ok(())
+}
+
+/// Waits until no other backup has pods stopped. A move may take hours, and is not waited for.
+async fn acquire(host: &Host, client: &Client) -> Result<File> {
+    loop {
+        match Journal::load(client).await? {
+            Some(journal) if journal.is_backup() => _ = end_if_abandoned(host, client, journal).await,
+            Some(journal) => bail!("{} is moving a volume, or draining a node", journal.coordinator),
+            None => {
+                if let Ok(lock) = mover::lock() {
+                    return Ok(lock);
+                }
+            }
+        }
+        sleep(LOCK_INTERVAL).await;
+    }
+}
+
+/// Lets the pods of this backup's own stop start. Returns its journal, unless an agent has deleted that.
+async fn release(client: &Client, own: &Journal) -> Result<Option<Journal>> {
+    let others = match Journal::load(client).await? {
+        Some(stored) if stored.id == own.id => return abort(client, stored).await.map(Some),
+        stored => stored.map(|stored| stored.volumes).unwrap_or_default(),
+    };
+
+    // A mark may have arrived after an agent ended the stop.
+    for volume in own.volumes.iter().filter(|volume| others.iter().all(|other| other.name() != volume.name()))
+    {
+        mark(client, volume, None).await?;
+    }
+    Ok(None)
+}
+
+async fn abort(client: &Client, mut journal: Journal) -> Result<Journal> {
+    // This fails if the journal has changed, and so spares the marks of a later move or stop.
+    journal.phase = Phase::Aborted;
+    journal.save(client).await?;
+
+    for volume in &journal.volumes {
+        mark(client, volume, None).await?;
+    }
+    Ok(journal)
+}
+
+/// Sets or removes the annotation that makes new pods wait. A volume that is gone or replaced has none to remove.
+async fn mark(client: &Client, volume: &Volume, text: Option<&str>) -> Result<()> {
+    let Err(error) = volume.patch(client, json!({"metadata": {"annotations": {MOVING_TO: text}}})).await
+    else {
+        return Ok(());
+    };
+
+    let is_present = Volume::list_all(client).await?.iter().any(|present| present.uid() == volume.uid());
+    if is_present || text.is_some() { Err(error) } else { Ok(()) }
+}
+
+/// Fails if the eviction of `pods` would delete a claim, or leave them without replacements.
+async fn ensure_would_resume(client: &Client, node: &str, volumes: &[Volume], pods: &[Pod]) -> Result<()> {
+    for volume in volumes {
+        ensure!(
+            !loses_claim(client, volume).await?,
+            "the claim {} is ephemeral or terminating",
+            volume.label()
+        );
+    }
+
+    let node = client.api::<Node>().get(&Key::new("", node)).await?.context("its node was removed")?;
+    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        ensure_replaceable_on(&node, pod)?;
+
+        let sources = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        for source in sources.filter_map(|source| source.persistent_volume_claim.as_ref()) {
+            let key = Key::new(pod.namespace(), &source.claim_name);
+            let claim = client.api::<PersistentVolumeClaim>().get(&key).await?;
+            ensure!(claim.is_some_and(|claim| !claim.is_terminating()), "the claim {key} is terminating");
+        }
+    }
+    ensure_predecessors_ready(client, pods).await
+}
+
+fn ensure_replaceable_on(node: &Node, pod: &Pod) -> Result<()> {
+    let key = pod.key();
+    let controller =
+        pod.controller().with_context(|| format!("no controller would recreate the pod {key}"))?;
+    ensure!(controller.kind != "Job", "the pod {key} belongs to a Job, which would lose its work");
+
+    let spec = pod.spec.clone().unwrap_or_default();
+    let has_ephemeral = spec.volumes.iter().flatten().any(|source| source.ephemeral.is_some());
+    ensure!(!has_ephemeral, "the pod {key} would lose its ephemeral volume");
+
+    let name = node.name();
+    let node = node.spec.clone().unwrap_or_default();
+    ensure!(
+        node.unschedulable != Some(true),
+        "the node {name} is cordoned, so the pod {key} could not return"
+    );
+    for taint in node.taints.iter().flatten().filter(|taint| taint.effect != "PreferNoSchedule") {
+        let is_tolerated =
+            spec.tolerations.iter().flatten().any(|toleration| api::node::tolerates(toleration, taint));
+        ensure!(
+            is_tolerated,
+            "the node {name} has the taint {}, so the pod {key} could not return",
+            taint.key
+        );
+    }
+    Ok(())
+}
+
+async fn ensure_replaced(client: &Client, journal: &Journal, stopped: &[Pod]) -> Result<()> {
+    let mut ready = pods_on(client, &journal.source, &journal.volumes).await?;
+    ready.retain(eviction::is_healthy);
+
+    // A rollout may have changed the pods' controller, so only their number counts.
+    ensure!(ready.len() >= stopped.len(), "{} has no ready replacement", stopped[0].key());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pod_that_would_return_with_its_data_is_stopped() {
+        let taint = |effect| json!({"taints": [{"key": "gpu", "effect": effect}]});
+        let tolerant = json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]});
+        for (kind, mut spec, node, expected) in [
+            (Some("StatefulSet"), json!({}), json!({}), None),
+            (Some("DaemonSet"), json!({}), taint("PreferNoSchedule"), None),
+            (Some("ReplicaSet"), tolerant, taint("NoSchedule"), None),
+            (Some("ReplicaSet"), json!({}), taint("NoSchedule"), Some("the taint gpu")),
+            (Some("ReplicaSet"), json!({}), json!({"unschedulable": true}), Some("cordoned")),
+            (
+                Some("ReplicaSet"),
+                json!({"volumes": [{"name": "a", "ephemeral": {}}]}),
+                json!({}),
+                Some("ephemeral"),
+            ),
+            (Some("Job"), json!({}), json!({}), Some("a Job")),
+            (None, json!({}), json!({}), Some("no controller")),
+        ] {
+            spec["containers"] = json!([]);
+            let owner =
+                |kind| json!({"apiVersion": "v1", "kind": kind, "name": "a", "uid": "1", "controller": true});
+            let pod = json!({"metadata": {"ownerReferences": Vec::from_iter(kind.map(owner))}, "spec": spec});
+            let node = api::decode::from_value(&json!({"spec": node})).unwrap();
+
+            let result = ensure_replaceable_on(&node, &api::decode::from_value(&pod).unwrap());
+            let error = result.err().map(|error| error.to_string());
+            assert_eq!(error.is_some(), expected.is_some(), "{pod}: {error:?}");
+            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{pod}");
+        }
+    }
+}

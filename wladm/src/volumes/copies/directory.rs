@@ -1,0 +1,210 @@
+//! All known copies of the cluster's volumes, and the places from which each can be read now.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use client::{Client, Key};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use tokio::time::timeout;
+
+use super::holdings::Holdings;
+use super::index::{Index, VolumeCopy};
+use super::retention::Retention;
+use crate::backups::archive::Archive;
+use crate::backups::blocking::detached;
+use crate::backups::catalog::{Name, SCHEDULED};
+use crate::cluster;
+use crate::node::host::Host;
+use crate::volumes::model::Volume;
+
+/// With an archive on two control planes, each of its volumes has a copy away from its own host.
+const WANTED_HOLDERS: usize = 2;
+/// The backup directory may be on a network filesystem that hangs.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(15);
+/// By how much the clocks of two control planes may differ.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    pub(super) archives: BTreeMap<Name, Stored>,
+    /// By control plane: why it mirrors no archive, or why its archives are unknown.
+    pub(super) failures: BTreeMap<String, String>,
+    /// The URL of the configured bucket.
+    pub(super) bucket: Option<String>,
+    pub(super) now: Timestamp,
+}
+
+/// An archive, and where it is.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub index: Index,
+    /// The Ready control planes that hold it.
+    pub hosts: Vec<String>,
+    pub is_in_bucket: bool,
+    /// Whether one of `hosts` has it on a network filesystem.
+    pub(super) is_remote: bool,
+}
+
+/// A copy of a volume, in its archive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Located<'a> {
+    pub archive: &'a Name,
+    pub stored: &'a Stored,
+    pub copy: &'a VolumeCopy,
+}
+
+impl Directory {
+    /// Reads this host's disk, and what the other control planes have published.
+    pub(crate) async fn read(host: &Host, client: &Client) -> Result<Self> {
+        let bucket = host.cluster.config.backup.s3.as_ref().map(|s3| s3.url.0.to_string());
+        let mut directory = Self { bucket, now: Timestamp::now(), ..Self::default() };
+
+        for name in host.cluster.control_planes.iter().map(|machine| &machine.name) {
+            let mut holdings = Holdings::read(client, name).await;
+            let is_own = *name == host.machine.name;
+            if is_own {
+                let failure = holdings.ok().and_then(|published| published.failure);
+                let host = host.clone();
+                let scan = detached(move || Ok(Holdings { failure, ..Holdings::scan(&host)? }));
+                let hung = |_| Err(anyhow!("its backup directory does not respond"));
+                holdings = timeout(SCAN_TIMEOUT, scan).await.unwrap_or_else(hung);
+            }
+
+            let holdings = holdings.unwrap_or_else(|error| Holdings {
+                failure: Some(format!("{error:#}")),
+                ..Holdings::default()
+            });
+            let is_up = is_own
+                || client
+                    .api::<Node>()
+                    .get(&Key::new("", name))
+                    .await?
+                    .as_ref()
+                    .is_some_and(cluster::is_ready);
+            directory.add(name, is_up, holdings);
+        }
+        Ok(directory)
+    }
+
+    /// A directory of one archive, which the user has brought from elsewhere.
+    pub(crate) fn of_archive(host: &Host, archive: &Archive) -> Result<Self> {
+        let name = Name::new(host, archive.manifest.created, &archive.manifest.reason)?;
+        let stored = Stored {
+            hosts: vec![host.machine.name.clone()],
+            is_remote: true,
+            ..Stored::new(Index::of(archive)?)
+        };
+        Ok(Self { archives: [(name, stored)].into(), now: Timestamp::now(), ..Self::default() })
+    }
+
+    /// Forgets all other archives.
+    pub(crate) fn restrict_to(&mut self, name: &Name) -> Result<()> {
+        ensure!(self.archive(name).is_some(), "no control plane that is up, and no bucket, has {name}");
+        self.archives.retain(|other, _| other == name);
+        Ok(())
+    }
+
+    /// The copies of a volume that can be read now and outlast its host, the newest first.
+    pub(crate) fn recoverable(&self, volume: &Volume) -> Vec<Located<'_>> {
+        let is_elsewhere = |Stored { hosts, is_in_bucket, is_remote, .. }: &Stored| {
+            *is_in_bucket || *is_remote || hosts.iter().any(|host| volume.node() != Some(host))
+        };
+        let mut copies = self.copies(|copy| copy.volume == volume.name());
+        copies.retain(|located| is_elsewhere(located.stored));
+        copies
+    }
+
+    /// The copy from which a volume is recovered: its newest consistent one, or else its newest.
+    pub(crate) fn best(&self, volume: &Volume) -> Option<Located<'_>> {
+        let copies = self.recoverable(volume);
+        copies.iter().find(|located| located.copy.doubt().is_none()).or(copies.first()).copied()
+    }
+
+    /// The newest archive with a consistent copy of each of the volumes.
+    pub(crate) fn common_archive(&self, volumes: &[Volume]) -> Option<&Name> {
+        let consistent = |volume: &Volume| {
+            let copies =
+                self.recoverable(volume).into_iter().filter(|located| located.copy.doubt().is_none());
+            Vec::from_iter(copies.map(|located| located.archive))
+        };
+        let lists = Vec::from_iter(volumes.iter().map(consistent));
+        lists.first()?.iter().copied().find(|name| lists.iter().all(|list| list.contains(name)))
+    }
+
+    /// The archive that has a copy of the `stranded` volumes and fits the `recovered` ones of their workload.
+    pub(crate) fn matching_archive(&self, stranded: &[Volume], recovered: &[Volume]) -> Option<&Name> {
+        let fits = |name: &&Name| {
+            recovered.iter().all(|volume| volume.is_recovered_to(name.created))
+                && stranded
+                    .iter()
+                    .all(|volume| self.recoverable(volume).iter().any(|copy| copy.archive == *name))
+        };
+        match recovered {
+            [] => self.common_archive(stranded),
+            _ => self.archives.keys().find(fits),
+        }
+    }
+
+    /// The newest copy of an earlier claim that had the name of the volume's.
+    pub(crate) fn predecessor(&self, volume: &Volume) -> Option<Located<'_>> {
+        let claim = super::index::digest(&volume.label());
+        let is_earlier =
+            |copy: &VolumeCopy| copy.volume != volume.name() && super::index::digest(&copy.claim) == claim;
+        self.copies(is_earlier).first().copied()
+    }
+
+    pub(crate) fn archive(&self, name: &Name) -> Option<&Stored> {
+        self.archives.get(name).filter(|stored| stored.is_available())
+    }
+
+    /// The scheduled archives that `node` should fetch from another control plane, the newest first.
+    pub(crate) fn to_mirror(&self, node: &str, retention: &Retention) -> Vec<(&Name, &Stored)> {
+        let scheduled = self
+            .archives
+            .iter()
+            .filter(|(name, stored)| name.reason.starts_with(SCHEDULED) && !stored.hosts.is_empty());
+        let kept = retention.kept(scheduled.clone().map(|(name, stored)| (name, Some(&stored.index))));
+
+        let is_wanted = |(name, Stored { hosts, .. }): &(&Name, &Stored)| {
+            kept.contains(name) && hosts.len() < WANTED_HOLDERS && hosts.iter().all(|host| host != node)
+        };
+        scheduled.filter(is_wanted).rev().collect()
+    }
+
+    /// Adds a control plane's archives. Of one that is down, only what it has uploaded counts.
+    pub(super) fn add(&mut self, node: &str, is_up: bool, holdings: Holdings) {
+        self.failures.extend(holdings.failure.filter(|_| is_up).map(|why| (node.to_owned(), why)));
+
+        for (file, index) in holdings.archives {
+            let Some(name) = Name::parse(&file) else { continue };
+            let is_uploaded = index.bucket.is_some() && index.bucket == self.bucket;
+            let stored = self.archives.entry(name).or_insert_with(|| Stored::new(index));
+            stored.is_in_bucket |= is_uploaded;
+            stored.is_remote |= is_up && holdings.is_remote;
+            stored.hosts.extend(is_up.then(|| node.to_owned()));
+        }
+    }
+
+    /// The selected copies that can be read now, the newest first. A date in the future says nothing, and comes last.
+    pub(super) fn copies(&self, selects: impl Fn(&VolumeCopy) -> bool) -> Vec<Located<'_>> {
+        let mut found = Vec::new();
+        for (archive, stored) in self.archives.iter().rev().filter(|(_, stored)| stored.is_available()) {
+            let copy = stored.index.copies.iter().find(|copy| selects(copy));
+            found.extend(copy.map(|copy| Located { archive, stored, copy }));
+        }
+        found.sort_by_key(|located| self.now.duration_until(located.archive.created) > MAX_CLOCK_SKEW);
+        found
+    }
+}
+
+impl Stored {
+    pub(super) fn new(index: Index) -> Self {
+        Self { index, hosts: Vec::new(), is_in_bucket: false, is_remote: false }
+    }
+
+    fn is_available(&self) -> bool {
+        self.is_in_bucket || !self.hosts.is_empty()
+    }
+}

@@ -1,0 +1,95 @@
+//! What `wladm status` says about the volumes' copies. These are warnings: a tenant can cause most of them.
+
+use super::directory::Directory;
+use crate::cluster::record::ClusterRecord;
+use crate::health::Failure;
+use crate::health::backups::Series;
+use crate::terminal::excerpt;
+use crate::volumes::model::{self, Volume};
+
+impl Directory {
+    /// One warning for all volumes without a recoverable copy, one for those whose newest may be inconsistent, and one
+    /// for each control plane that cannot mirror.
+    pub(crate) fn warnings(&self, cluster: &ClusterRecord, volumes: &[Volume]) -> Vec<Failure> {
+        let mut unsaved = Vec::new();
+        let mut doubtful = Vec::new();
+        for volume in volumes.iter().filter(|volume| volume.node().is_some() && !volume.is_being_reclaimed())
+        {
+            match self.recoverable(volume).first() {
+                None => unsaved.push(volume),
+                Some(newest) => doubtful.extend(newest.copy.doubt().map(|why| (volume, why))),
+            }
+        }
+
+        let mut warnings = Vec::from_iter((!unsaved.is_empty()).then(|| no_copy(cluster, &unsaved)));
+        if let Some((first, why)) = doubtful.first() {
+            let names = model::names(doubtful.iter().map(|(volume, _)| *volume));
+            let example = if doubtful.len() > 1 { format!("{}: ", first.label()) } else { String::new() };
+            let kept =
+                self.oldest_fallback(doubtful.iter().map(|(volume, _)| *volume), volumes).unwrap_or_default();
+            warnings.push(Failure::new(
+                "VolumeBackupInconsistent",
+                format!("the newest backup of {names} may be inconsistent ({example}{}){kept}", excerpt(why)),
+                "have the schedule run the pods' backup hooks, or stop the pods: see \"Consistent backups\" in the manual",
+            ));
+        }
+        for (node, why) in &self.failures {
+            warnings.push(Failure::new(
+                "ArchiveNotMirrored",
+                format!("{node} may lack a copy of the volume backups: {}", excerpt(why)),
+                format!("fix that on {node}, whose agent tries again each minute"),
+            ));
+        }
+        warnings
+    }
+
+    /// Names the oldest archive that retention keeps as the last consistent copy of one of the `doubtful` volumes.
+    fn oldest_fallback<'a>(
+        &self,
+        doubtful: impl Iterator<Item = &'a Volume>,
+        all: &[Volume],
+    ) -> Option<String> {
+        let group_of =
+            |volume: &Volume| self.recoverable(volume).first().and_then(|newest| newest.copy.group.as_ref());
+        let fallback = |volume: &Volume| {
+            let group = group_of(volume);
+            let members = Vec::from_iter(
+                all.iter().filter(|other| group.is_some() && group_of(other) == group).cloned(),
+            );
+            let common = self.common_archive(&members);
+            self.recoverable(volume)
+                .into_iter()
+                .find(|located| Some(located.archive) == common)
+                .or_else(|| self.best(volume))
+        };
+        let consistent = doubtful.filter_map(fallback).filter(|best| best.copy.doubt().is_none());
+        let oldest = consistent.min_by_key(|best| best.archive.created)?;
+
+        let age = crate::text::age(oldest.archive.created, self.now);
+        Some(format!(
+            "; {} is kept for the last consistent copy of {}, {age} old",
+            oldest.archive,
+            oldest.copy.label()
+        ))
+    }
+}
+
+fn no_copy(cluster: &ClusterRecord, volumes: &[&Volume]) -> Failure {
+    let first = cluster.control_planes.first().map_or("", |machine| &machine.name);
+    let has_no_other_place = cluster.control_planes.len() == 1
+        && cluster.config.backup.s3.is_none()
+        && volumes.iter().any(|volume| volume.node() == Some(first));
+
+    let remedy = match (Series::Volumes.is_written_by(cluster, first), has_no_other_place) {
+        (false, false) => "set backup.volumes in the configuration",
+        (false, true) => "set backup.volumes and backup.s3 in the configuration",
+        (true, true) => "set backup.s3 in the configuration, or add a control plane",
+        (true, false) => "wait for the next scheduled backup, whose time `wladm backup list` shows",
+    };
+    let names = model::names(volumes.iter().copied());
+    Failure::new(
+        "VolumeNotBackedUp",
+        format!("no backup of {names} is known outside the host of its volume"),
+        remedy,
+    )
+}

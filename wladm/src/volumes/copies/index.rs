@@ -1,0 +1,118 @@
+//! The list of an archive's volumes, in the file `.ARCHIVE.index` beside it. It needs no key, and holds no data.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::backups::archive::Archive;
+use crate::backups::catalog;
+use crate::files;
+use crate::format::Format;
+use crate::volumes::backup::{Consistency, Entry};
+
+pub(super) const FORMAT: Format = Format { name: "archive index", version: 1 };
+pub(super) const SUFFIX: &str = ".index";
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Index {
+    pub cluster_id: String,
+    /// The archive's size.
+    pub bytes: u64,
+    /// The volumes that were saved.
+    pub copies: Vec<VolumeCopy>,
+    /// The URL of the bucket to which the archive was uploaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct VolumeCopy {
+    /// The PersistentVolume's name. It outlasts moves, and differs for a claim that was created again.
+    pub volume: String,
+    /// `NAMESPACE/NAME`, or its [`digest`] in a bucket. A volume without a claim has its own name here.
+    pub claim: String,
+    pub consistency: Consistency,
+    /// The same for all volumes that a pod used together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+}
+
+impl Index {
+    pub(crate) fn of(archive: &Archive) -> Result<Self> {
+        let copy = |entry: &Entry| {
+            Some(VolumeCopy {
+                volume: entry.volume().name().to_owned(),
+                claim: entry.volume().label(),
+                consistency: entry.consistency()?,
+                group: entry.copy()?.group.clone(),
+            })
+        };
+        Ok(Self {
+            cluster_id: catalog::cluster_id(&archive.manifest.keys),
+            bytes: archive.bytes()?,
+            copies: archive.volumes.iter().filter_map(copy).collect(),
+            bucket: None,
+        })
+    }
+
+    /// The index of the archive at this path, if it has one.
+    pub(crate) fn read(archive: &Path) -> Result<Option<Self>> {
+        FORMAT.read(&path(archive))
+    }
+
+    /// Stores the index beside the archive at this path.
+    pub(crate) fn write(&self, archive: &Path) -> Result<()> {
+        files::write_secret(&path(archive), FORMAT.encode(self)?).map(drop)
+    }
+
+    /// Whether the archive has a consistent copy of each of the volumes.
+    pub(super) fn is_consistent_for(&self, volumes: &[&str]) -> bool {
+        let has =
+            |volume: &&str| self.copies.iter().any(|copy| copy.volume == *volume && copy.doubt().is_none());
+        volumes.iter().all(has)
+    }
+
+    /// The index without the names that tenants chose, for a bucket whose operator can read no archive.
+    pub(super) fn redacted(&self) -> Self {
+        let redact = |copy: &VolumeCopy| VolumeCopy {
+            volume: copy.volume.clone(),
+            claim: digest(&copy.claim),
+            consistency: match copy.doubt() {
+                None => Consistency::Consistent,
+                Some(_) => {
+                    Consistency::MayBeInconsistent("`wladm backup verify` gives the reason".to_owned())
+                }
+            },
+            group: copy.group.clone(),
+        };
+        Self { copies: self.copies.iter().map(redact).collect(), ..self.clone() }
+    }
+}
+
+impl VolumeCopy {
+    /// The claim or, where that is redacted, the volume's name.
+    pub(crate) fn label(&self) -> &str {
+        if self.claim.contains('/') { &self.claim } else { &self.volume }
+    }
+
+    /// Why the copy may be inconsistent, if it may.
+    pub(crate) fn doubt(&self) -> Option<&str> {
+        match &self.consistency {
+            Consistency::Consistent => None,
+            Consistency::MayBeInconsistent(why) => Some(why),
+        }
+    }
+}
+
+/// The same for a claim's `NAMESPACE/NAME` and for its redacted form.
+pub(super) fn digest(claim: &str) -> String {
+    if claim.contains('/') { crate::text::hex(&Sha256::digest(claim)[..16]) } else { claim.to_owned() }
+}
+
+/// Where the index of the archive at this path is.
+pub(super) fn path(archive: &Path) -> PathBuf {
+    archive.with_file_name(format!(".{}{SUFFIX}", archive.file_name().unwrap_or_default().display()))
+}

@@ -1,0 +1,196 @@
+//! The objects that decide which volumes move together, and where to.
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{Client, Key, ListOptions, Object};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use super::journal::Journal;
+use super::model::Volume;
+use super::recover::restore;
+use super::workload::{Workload, controller_of, text, unready_predecessor};
+use crate::cluster::eviction;
+
+#[derive(Default)]
+pub(crate) struct Inventory {
+    pub volumes: Vec<Volume>,
+    pub(super) nodes: Vec<Node>,
+    /// Without finished ones.
+    pub(super) pods: Vec<Pod>,
+    /// The pods that controllers may create, if they name a claim.
+    pub(super) templates: Vec<Workload>,
+    pub(super) namespaces: Vec<Namespace>,
+    pub(super) classes: Vec<StorageClass>,
+}
+
+impl Inventory {
+    pub(crate) async fn read(client: &Client) -> Result<Self> {
+        let all = ListOptions::default();
+        let active =
+            ListOptions { fields: "status.phase!=Succeeded,status.phase!=Failed".to_owned(), ..all.clone() };
+        let volumes = Volume::list(client).await?;
+        let mut templates = Workload::list(client, &volumes).await?;
+        templates.retain(|template| uses_any(&template.pod, &volumes));
+
+        Ok(Self {
+            volumes,
+            templates,
+            nodes: client.api().list("", &all).await?,
+            pods: client.api().list("", &active).await?,
+            namespaces: client.api().list("", &all).await?,
+            classes: client.api().list("", &all).await?,
+        })
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Result<&Node> {
+        let found = self.nodes.iter().find(|node| node.name() == name);
+        found.with_context(|| format!("the cluster has no node {name}: see `wladm status`"))
+    }
+
+    /// The pods that have a node, and use any of the volumes.
+    pub(super) fn running(&self, volumes: &[Volume]) -> Vec<Pod> {
+        self.pods.iter().filter(|pod| node_of(pod).is_some() && uses_any(pod, volumes)).cloned().collect()
+    }
+
+    /// The pods and templates that name any of the volumes.
+    pub(super) fn workloads(&self, volumes: &[Volume]) -> Vec<Workload> {
+        let lasting = self.pods.iter().filter(|pod| !pod.is_terminating() || pod.controller().is_some());
+        let templates = self.templates.iter().filter(|template| uses_any(&template.pod, volumes));
+        lasting.filter(|pod| uses_any(pod, volumes)).map(Workload::of_pod).chain(templates.cloned()).collect()
+    }
+
+    /// `first` and the volumes of its node that must move with it, because a workload needs both.
+    pub(super) fn group(&self, first: &Volume) -> Vec<Volume> {
+        let mut group = vec![first.clone()];
+        loop {
+            let workloads = self.workloads(&group);
+            let next = self.volumes.iter().find(|other| {
+                other.node() == first.node()
+                    && group.iter().all(|member| member.name() != other.name())
+                    && workloads.iter().any(|workload| uses(&workload.pod, other))
+            });
+            let Some(next) = next else { return group };
+            group.push(next.clone());
+        }
+    }
+}
+
+/// Fails if a pod would not come back on another node after its eviction.
+pub(crate) async fn ensure_replaceable(client: &Client, pods: &[Pod]) -> Result<()> {
+    let lasting = pods.iter().filter(|pod| !pod.is_terminating() && !eviction::is_finished(pod));
+    let bare = Vec::from_iter(lasting.clone().filter(|pod| pod.controller().is_none()).map(Object::key));
+    ensure!(
+        bare.is_empty(),
+        "no controller would recreate these pods: {}. Move or delete them first",
+        crate::text::comma_separated(&bare)
+    );
+
+    for pod in lasting {
+        let Some(target) = controller_of(pod) else { continue };
+        let controller = restore::get(client, &target).await?.unwrap_or_default();
+        let key = pod.key();
+        ensure!(
+            controller["kind"] != "DaemonSet",
+            "the pod {key} belongs to a DaemonSet, and cannot leave its node"
+        );
+        ensure!(
+            Some(text(&controller["spec"]["template"]["spec"]["nodeName"])) != node_of(pod),
+            "the template of the pod {key} sets nodeName: remove that first"
+        );
+    }
+    Ok(())
+}
+
+/// Fails while a StatefulSet would not replace one of the healthy `pods`, because it waits for an earlier replica.
+pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> Result<()> {
+    let is_replica = |pod: &Pod| pod.controller().is_some_and(|owner| owner.kind == "StatefulSet");
+    for pod in pods.iter().filter(|pod| is_replica(pod) && eviction::is_healthy(pod)) {
+        let Some(target) = controller_of(pod) else { continue };
+        let set = restore::get(client, &target).await?.unwrap_or_default();
+        let namespace = pod.namespace();
+        let others = client.api::<Pod>().list(namespace, &ListOptions::default()).await?;
+
+        if let Some(earlier) = unready_predecessor(&set, pod, &others) {
+            bail!(
+                "{} would not be replaced until {earlier} is ready: see `{get}`",
+                pod.key(),
+                get = command!("wlctl -n {} get pods", namespace)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether the volume's claim is deleted already, or will be with a pod of its node.
+pub(crate) async fn loses_claim(client: &Client, volume: &Volume) -> Result<bool> {
+    let claim = restore::current_claim(client, volume).await?;
+    let metadata = &claim["metadata"];
+    if let Some([owner]) = metadata["ownerReferences"].as_array().map(Vec::as_slice)
+        && owner["kind"] == "Pod"
+    {
+        let key = Key::new(
+            metadata["namespace"].as_str().unwrap_or_default(),
+            owner["name"].as_str().unwrap_or_default(),
+        );
+        return Ok(client.api::<Pod>().get(&key).await?.is_none_or(|pod| node_of(&pod) == volume.node()));
+    }
+    Ok(metadata["deletionTimestamp"].is_string()
+        || claim.is_null() && volume.0["spec"]["claimRef"]["uid"].is_string())
+}
+
+/// Whether the volume's data is deleted once its node has no pods.
+pub(crate) async fn is_transient(client: &Client, volume: &Volume) -> Result<bool> {
+    Ok(volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && loses_claim(client, volume).await?)
+}
+
+/// Describes the move in progress if it concerns `node`, or any node for `None`.
+pub(crate) async fn unfinished_move(client: &Client, node: Option<&str>) -> Result<Option<String>> {
+    let journal = Journal::load(client).await?;
+    let journal = journal.filter(|one| node.is_none_or(|node| one.source == node || one.target == node));
+    Ok(journal.map(|Journal { id, directory, coordinator, source, target, volumes, phase, backup_deadline, .. }| {
+        if volumes.is_empty() {
+            return format!("{coordinator} is choosing another node for workloads of {source}");
+        }
+        let names = crate::text::comma_separated(volumes.iter().map(Volume::label));
+        if backup_deadline.is_some() {
+            return format!("{coordinator} is stopping the pods of {names} on {source} for a backup");
+        }
+        let work = directory.join(format!(".move-{id}-*"));
+        format!("{coordinator} is moving {names} from {source} to {target} (phase {phase:?}; both may have a copy in {})", work.display())
+    }))
+}
+
+/// Whether the volume's data is on the node's disk, whoever provisioned it.
+pub(crate) fn is_stored_on(volume: &Volume, node: &Node) -> bool {
+    if volume.is_built_in() {
+        return volume.node() == Some(node.name());
+    }
+    let has = |field: &str| volume.0["spec"][field].is_object();
+    (has("local") || has("hostPath")) && has("nodeAffinity") && is_accessible(volume, node)
+}
+
+pub(super) fn is_accessible(volume: &Volume, node: &Node) -> bool {
+    api::decode::from_value::<PersistentVolume>(&volume.0)
+        .is_ok_and(|one| api::volume::is_accessible_from(&one, node))
+}
+
+/// The pods of a node that use any of the volumes.
+pub(super) async fn pods_on(client: &Client, node: &str, volumes: &[Volume]) -> Result<Vec<Pod>> {
+    let mut pods = eviction::pods_of(client, node).await?;
+    pods.retain(|pod| uses_any(pod, volumes));
+    Ok(pods)
+}
+
+pub(super) fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}
+
+pub(super) fn uses_any(pod: &Pod, volumes: &[Volume]) -> bool {
+    volumes.iter().any(|volume| uses(pod, volume))
+}
+
+pub(super) fn uses(pod: &Pod, volume: &Volume) -> bool {
+    let sources = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut claims = sources.filter_map(|source| source.persistent_volume_claim.as_ref());
+    claims.any(|claim| volume.claim() == Some(Key::new(pod.namespace(), &claim.claim_name)))
+}

@@ -1,0 +1,110 @@
+//! The record of the cluster's one move in progress, in a ConfigMap. Each change is conditional on the version that was
+//! read, so a move is either committed or aborted, whoever tries which.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use client::{Client, Key};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use serde::{Deserialize, Serialize};
+
+use super::model::Volume;
+use crate::cluster::{NAMESPACE, record};
+use crate::format::Format;
+use crate::node::host::Host;
+
+pub(super) const NAME: &str = crate::volumes::location::MOVE_JOURNAL;
+const ENTRY: &str = "move.json";
+const FORMAT: Format = Format { name: "volume move", version: 1 };
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Journal {
+    /// Random. It names the nodes' work directories, so a late request cannot touch those of another move.
+    pub id: u32,
+    pub coordinator: String,
+    pub source: String,
+    pub target: String,
+    /// The target's directory of volumes.
+    pub directory: PathBuf,
+    /// The source's PersistentVolumes, of which this is the only record while they are replaced.
+    pub volumes: Vec<Volume>,
+    pub phase: Phase,
+    /// Set if a backup has only stopped the pods: when they resume at the latest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_deadline: Option<Timestamp>,
+    #[serde(skip)]
+    pub resource_version: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Copying,
+    /// The volumes stay on the source.
+    Aborted,
+    /// The target's copies are verified and durable. No pod can use them yet.
+    Committed,
+    /// The PersistentVolumes name the target, where pods may have written.
+    Switched,
+}
+
+impl Journal {
+    /// A move of nothing from `node` to itself, which this host coordinates.
+    pub(super) fn empty(host: &Host, node: &str) -> Self {
+        Self {
+            id: rand::random(),
+            coordinator: host.machine.name.clone(),
+            source: node.to_owned(),
+            target: node.to_owned(),
+            directory: host.volume_directory(),
+            volumes: Vec::new(),
+            phase: Phase::Copying,
+            backup_deadline: None,
+            resource_version: None,
+        }
+    }
+
+    pub(super) fn is_backup(&self) -> bool {
+        self.backup_deadline.is_some()
+    }
+
+    pub(super) async fn load(client: &Client) -> Result<Option<Self>> {
+        let Some(map) = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, NAME)).await? else {
+            return Ok(None);
+        };
+        let json = map.data.unwrap_or_default().remove(ENTRY).unwrap_or_default();
+        let journal = FORMAT.decode(json.as_bytes(), &format!("the ConfigMap {NAMESPACE}/{NAME}"))?;
+        Ok(Some(Self { resource_version: map.metadata.resource_version, ..journal }))
+    }
+
+    pub(super) async fn save(&mut self, client: &Client) -> Result<()> {
+        let data = Some([(ENTRY.to_owned(), FORMAT.encode(self)?)].into());
+        let mut map = ConfigMap { metadata: record::named(NAME), data, ..ConfigMap::default() };
+        map.metadata.resource_version.clone_from(&self.resource_version);
+        let saved = match self.resource_version {
+            Some(_) => client.api().update(&map).await,
+            None => client.api().create(&map).await,
+        };
+        self.resource_version = saved.context("cannot record the move")?.metadata.resource_version;
+        Ok(())
+    }
+
+    pub(super) async fn delete(&self, client: &Client) -> Result<()> {
+        let preconditions =
+            Some(Preconditions { resource_version: self.resource_version.clone(), uid: None });
+        let options = DeleteOptions { preconditions, ..DeleteOptions::default() };
+        Ok(client.api::<ConfigMap>().delete_with(&Key::new(NAMESPACE, NAME), options).await?)
+    }
+
+    /// The path of a volume on the source or the target.
+    pub(super) fn path(&self, node: &str, volume: &Volume) -> PathBuf {
+        if node == self.source { volume.path().to_owned() } else { self.directory.join(volume.name()) }
+    }
+
+    /// A new move of two volumes from `w1` to `w2`.
+    #[cfg(test)]
+    pub(super) fn version_1() -> Self {
+        FORMAT.decode(include_bytes!("../../testdata/volume-move-v1.json"), ENTRY).unwrap()
+    }
+}

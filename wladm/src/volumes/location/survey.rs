@@ -1,0 +1,166 @@
+//! Collects the nodes' reports, together with the PersistentVolumes that they are compared with.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{Client, Key, ListOptions, Object};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::report::{QUERY, REPORT, Report, annotation, ordered_volumes};
+use crate::backups::annotations::annotate;
+use crate::cluster::{self, NAMESPACE};
+use crate::node::host::Host;
+use crate::terminal::excerpt;
+use crate::volumes::model::Volume;
+
+/// The ConfigMap of the move in progress.
+pub(crate) const MOVE_JOURNAL: &str = "windlass-volume-move";
+/// How long a Ready node's agent has for its report.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_CONCURRENT_QUERIES: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// Where nodes keep their volumes.
+    pub directory: PathBuf,
+    /// All PersistentVolumes.
+    pub volumes: Vec<Volume>,
+    /// An entry for each Node.
+    pub reports: BTreeMap<String, Result<Report, Silence>>,
+    /// The volumes that were being created, deleted or moved meanwhile, so that the disks may rightly differ.
+    pub changing: BTreeSet<String>,
+}
+
+/// Why it is unknown what a node holds.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Silence {
+    NotReady,
+    NeverReported,
+    NoResponse,
+    /// The agent cannot read its disk.
+    Unreadable(String),
+    Failed(String),
+}
+
+impl Survey {
+    /// Has all Ready nodes read their disks anew, and waits for them until the timeout.
+    pub(crate) async fn take(host: &Host, client: &Client, timeout: Duration) -> Result<Self> {
+        let before = Self::read(host, client).await?;
+        let query = format!("{:016x}", rand::random::<u64>());
+        let ready = before.reports.iter().filter(|(_, report)| **report != Err(Silence::NotReady));
+        let asked = Vec::from_iter(ready.map(|(node, _)| node.clone()));
+
+        let mut unasked = BTreeMap::new();
+        for nodes in asked.chunks(MAX_CONCURRENT_QUERIES) {
+            let queries =
+                Vec::from_iter(nodes.iter().map(|node| annotate(client, node, QUERY, Some(query.clone()))));
+            for (node, result) in nodes.iter().zip(join_all(queries).await) {
+                if let Err(error) = result {
+                    unasked.insert(node.clone(), Err(Silence::Failed(format!("cannot query it: {error:#}"))));
+                }
+            }
+        }
+
+        // Another command's later query serves as well as this one.
+        let deadline = Instant::now() + timeout;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let mut survey = Self::read(host, client).await?;
+            survey.reports.extend(unasked.clone());
+            let is_complete = survey.reports.values().all(|report| *report != Err(Silence::NoResponse));
+            if is_complete || Instant::now() >= deadline {
+                return Ok(survey.since(before, &asked));
+            }
+        }
+    }
+
+    /// Uses the reports that the Nodes have. They may be out of a backup, and so are only a reason to look.
+    pub(crate) async fn read(host: &Host, client: &Client) -> Result<Self> {
+        let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
+        let mut changing = moving_volumes(client).await?;
+        let volumes = Volume::list_all(client).await?;
+
+        let is_new = |name: &&str| volumes.iter().all(|volume| volume.name() != *name);
+        changing.extend(nodes.iter().flat_map(ordered_volumes).filter(is_new).map(str::to_owned));
+        let reports = nodes.iter().map(|node| (node.name().to_owned(), current_report(node))).collect();
+        Ok(Self { directory: host.volume_directory(), volumes, reports, changing })
+    }
+
+    pub(crate) fn volume(&self, name: &str) -> Option<&Volume> {
+        self.volumes.iter().find(|volume| volume.name() == name)
+    }
+
+    /// `None` for a node that is silent, or not in the cluster.
+    pub(crate) fn report(&self, node: &str) -> Option<&Report> {
+        self.reports.get(node)?.as_ref().ok()
+    }
+
+    pub(crate) fn silence(&self, node: &str) -> Option<&Silence> {
+        self.reports.get(node)?.as_ref().err()
+    }
+
+    /// The volumes without a PersistentVolume on `node` that it held when it last reported, however long ago.
+    pub(crate) fn last_reported_strays(&self, node: &Node) -> Vec<String> {
+        let report = annotation(node, REPORT).and_then(|text| Report::decode(text).ok()).unwrap_or_default();
+        let held =
+            report.volumes.into_iter().filter(|(_, holding)| holding.live.is_some()).map(|(name, _)| name);
+        held.filter(|name| self.volume(name).and_then(Volume::node) != Some(node.name())).collect()
+    }
+
+    /// Discounts what has changed while the nodes were reading their disks.
+    pub(super) fn since(mut self, before: Self, asked: &[String]) -> Self {
+        let [old, new] = [&before.volumes, &self.volumes]
+            .map(|volumes| BTreeSet::from_iter(volumes.iter().map(|volume| (volume.name(), volume.uid()))));
+        self.changing.extend(old.symmetric_difference(&new).map(|(name, _)| (*name).to_owned()));
+        self.changing.extend(before.changing);
+
+        for (_, report) in self.reports.iter_mut().filter(|(node, _)| !asked.contains(node)) {
+            *report = Err(Silence::NotReady);
+        }
+        self
+    }
+}
+
+impl fmt::Display for Silence {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::NotReady => "the node is not Ready",
+            Self::NeverReported => "the agent is of an earlier release, or does not run",
+            Self::NoResponse => "the agent does not respond",
+            Self::Unreadable(why) | Self::Failed(why) => why,
+        })
+    }
+}
+
+pub(super) fn current_report(node: &Node) -> Result<Report, Silence> {
+    if !cluster::is_ready(node) {
+        return Err(Silence::NotReady);
+    }
+
+    let text = annotation(node, REPORT).ok_or(Silence::NeverReported)?;
+    let report = Report::decode(text).map_err(|error| Silence::Failed(excerpt(&error.to_string())))?;
+    match &report.error {
+        _ if report.query != annotation(node, QUERY).unwrap_or_default() => Err(Silence::NoResponse),
+        Some(error) => Err(Silence::Unreadable(excerpt(error))),
+        None => Ok(report),
+    }
+}
+
+async fn moving_volumes(client: &Client) -> Result<BTreeSet<String>> {
+    let journal = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, MOVE_JOURNAL)).await?;
+
+    let mut names = BTreeSet::new();
+    for text in journal.and_then(|map| map.data).unwrap_or_default().values() {
+        let json: Value = serde_json::from_str(text)?;
+        let volumes = json["volumes"].as_array().into_iter().flatten();
+        names.extend(volumes.filter_map(|volume| volume["metadata"]["name"].as_str()).map(str::to_owned));
+    }
+    Ok(names)
+}

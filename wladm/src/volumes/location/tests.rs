@@ -1,0 +1,227 @@
+//! Reports of real directories, and tables of what follows from reports.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::record::{Claim, Departure};
+use super::report::{Contents, Holding, QUERY, REPORT, Report};
+use super::survey::current_report;
+use super::{Impact, Silence, Survey, Verdict, shared};
+use crate::files;
+use crate::volumes::model::{UNVERIFIED, Volume};
+
+const REPORT_V1: &str = include_str!("../../../testdata/volume-report-v1.json");
+
+impl Survey {
+    /// The volume `pvc-1` on `w1`. `nodes` has the words for `w1`, `w2` and so on, separated by commas.
+    pub(crate) fn example(nodes: &str) -> Self {
+        let nodes = (1..).zip(nodes.split(", ")).filter(|(_, words)| *words != "removed");
+        Self {
+            directory: "/v".into(),
+            volumes: vec![Volume::example(Path::new("/v"))],
+            reports: nodes.map(|(number, words)| (format!("w{number}"), report(words))).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+fn report(words: &str) -> Result<Report, Silence> {
+    let mut holding = Holding::default();
+    for word in words.split(' ') {
+        match Vec::from_iter(word.split(':'))[..] {
+            ["off"] => return Err(Silence::NotReady),
+            ["old"] => return Err(Silence::NeverReported),
+            ["diskless"] => return Err(Silence::Unreadable("no disk".to_owned())),
+            ["none"] => return Ok(Report::default()),
+            ["data"] => holding.live = Some(Contents::Files),
+            ["empty"] => holding.live = Some(Contents::Empty),
+            ["claimed"] => holding.record.claim = claim(),
+            ["staged", id] => holding.work.push((id.parse().unwrap(), Some(Contents::Files))),
+            ["from", node, id] => _ = holding.record.arrivals.insert(node.to_owned(), id.parse().unwrap()),
+            ["to", node, id] => {
+                holding.record.departure =
+                    Some(Departure { target: node.to_owned(), id: id.parse().unwrap() });
+            }
+            _ => panic!("unknown word {word}"),
+        }
+    }
+    Ok(Report { volumes: [("pvc-1".to_owned(), holding)].into(), ..Report::default() })
+}
+
+fn claim() -> Option<Claim> {
+    Report::decode(REPORT_V1).unwrap().volumes["pvc-1"].record.claim.clone()
+}
+
+#[test]
+fn only_a_move_that_both_nodes_recorded_is_followed() {
+    for (nodes, expected, remedy) in [
+        ("data, none", "InPlace", ""),
+        ("data, empty", "InPlace", ""),
+        ("old, none", "Unknown", ""),
+        ("diskless, none", "Unknown", "`wladm status` on w1"),
+        ("to:w2:1, data from:w1:1, off", "w2", "--node w2`"),
+        ("none, data from:w1:1", "Elsewhere", "`wladm volume adopt pvc-1 --node w2`"),
+        ("to:w2:1, data", "Elsewhere", "--node w2`"),
+        ("to:w2:2, data from:w1:1", "Elsewhere", "--node w2`"),
+        ("to:w2:1, none, data from:w1:1", "Elsewhere", "--node w3`"),
+        ("to:w2:1, data from:w1:1, data", "Elsewhere", "--node w2` or"),
+        ("to:w2:1, removed, data from:w2:2", "Elsewhere", "--node w3`"),
+        ("to:w2:1 staged:1, none", "Elsewhere", "--node w1`"),
+        ("staged:1, staged:1", "Elsewhere", "--node w1`"),
+        ("off, data from:w1:1", "Elsewhere", "`wladm node remove w1 --force`"),
+        ("old, data from:w1:1", "Elsewhere", "--node w2 --force`"),
+        ("data, data from:w1:1", "Contested", "--node w2 --force` or"),
+        ("empty, data", "Contested", "--node w2 --force` or"),
+        ("to:w2:1 staged:1, off", "Departed(\"w2\")", "start w2"),
+        ("to:w2:1, old", "Departed(\"w2\")", "upgrade w2"),
+        ("to:w2:1, removed", "Departed(\"w2\")", "--overwrite"),
+        ("to:w2:1 from:w2:2, to:w1:2 from:w1:1", "Missing", "restore --volumes"),
+        ("none, staged:1", "Missing", "`wlctl delete pvc data -n default`"),
+        ("removed, none", "Missing", "`wladm volume recover w1`"),
+    ] {
+        let survey = Survey::example(nodes);
+        let verdict = match survey.verdict(&survey.volumes[0]) {
+            Verdict::Proven(replica) => replica.node.to_owned(),
+            other => format!("{other:?}"),
+        };
+        let fault = survey.findings().into_iter().find(|finding| finding.impact == Impact::Fault);
+        let printed = fault.map(|finding| finding.failure.remedy).unwrap_or_default();
+
+        assert_eq!(verdict, expected, "{nodes}");
+        assert!(printed.contains(remedy) && printed.is_empty() == remedy.is_empty(), "{nodes}: {printed}");
+    }
+}
+
+#[test]
+fn a_host_that_is_down_is_named_with_its_claims_and_their_recovery() {
+    let down = |nodes| {
+        let mut findings = Survey::example(nodes).findings().into_iter();
+        findings.find(|finding| finding.failure.reason == "VolumeHostDown").map(|finding| finding.failure)
+    };
+
+    let failure = down("off, none").unwrap();
+    assert!(failure.cause.contains("default/data") && failure.remedy.contains("`wladm volume recover w1`"));
+    assert_eq!(["data, off", "old, none", "off, data"].map(down), [None, None, None]);
+}
+
+#[test]
+fn an_archive_fills_a_volume_only_if_no_disk_may_have_newer_data() {
+    for (nodes, is_restored, may_fill) in [
+        ("none, none", true, true),
+        ("removed, none", true, true),
+        ("none, off", false, true),
+        ("none, off", true, false),
+        ("none, old", true, false),
+        ("old, old", true, false),
+        ("none, diskless", true, false),
+        ("none, data", false, false),
+        ("removed, data", true, false),
+        ("to:w2:1, removed", true, false),
+        ("staged:1, none", true, false),
+    ] {
+        let mut survey = Survey::example(nodes);
+        survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();
+        assert_eq!(survey.objection_to_restore(&survey.volumes[0]).is_none(), may_fill, "{nodes}");
+    }
+}
+
+#[test]
+fn the_data_of_a_recreated_claim_comes_before_an_archive() {
+    for (nodes, may_fill) in
+        [("none, data claimed", false), ("none, empty claimed", true), ("none, data", true)]
+    {
+        let mut survey = Survey::example(nodes);
+        survey.volumes[0].0["metadata"]["name"] = "pvc-0".into();
+        survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
+        let remedy = survey.misplaced(&survey.volumes[0]).unwrap().failure.remedy;
+
+        assert_eq!(survey.objection_to_restore(&survey.volumes[0]).is_none(), may_fill, "{nodes}");
+        assert_eq!(remedy.contains("adopt pvc-1 --node w2 --claim default/data`"), !may_fill, "{remedy}");
+    }
+}
+
+#[test]
+fn a_damaged_record_hides_no_volume() {
+    let root = tempfile::tempdir().unwrap();
+    files::write_public(&root.path().join("pvc-1/f"), "data").unwrap();
+    for record in ["", r#"{"version": 2}"#, r#"{"departure": {"target": "w2 ", "id": 7}}"#] {
+        files::write_public(&root.path().join(".records/pvc-1"), record).unwrap();
+        let published = Report::scan(root.path()).unwrap().encode();
+        assert_eq!(Report::decode(&published).unwrap(), report("data").unwrap(), "{record}");
+    }
+}
+
+#[test]
+fn data_without_a_volume_is_named_unless_it_changed_during_the_survey() {
+    let mut survey = Survey::example("data claimed, empty");
+    survey.volumes[0].0["metadata"] = json!({"name": "an-administrators"});
+    assert!(survey.findings().is_empty());
+
+    survey.volumes.clear();
+    let [finding] = &survey.findings()[..] else { panic!("not one finding") };
+    assert!(finding.failure.remedy.contains("`wladm volume adopt pvc-1 --node w1 --claim default/data`"));
+
+    let survey = survey.since(Survey::example("data"), &["w1".to_owned()]);
+    assert!(survey.findings().is_empty());
+    assert!(survey.report("w2").is_none(), "it was not asked");
+}
+
+#[test]
+fn shared_directories_are_compared_with_their_volumes() {
+    let root = tempfile::tempdir().unwrap();
+    let mut survey = Survey::example("none");
+    let spec = &mut survey.volumes[0].0["spec"];
+    spec["local"].take();
+    spec["hostPath"] = json!({"path": root.path().join("pvc-1")});
+    let reasons = |name: &str| {
+        let found = shared::compare(&survey, root.path(), &[(name.to_owned(), root.path().join(name))]);
+        Vec::from_iter(found.into_iter().map(|finding| finding.failure.reason))
+    };
+
+    assert!(reasons("pvc-1").is_empty());
+    assert_eq!(reasons("pvc-2"), ["VolumeUnclaimed", "VolumeMissing"]);
+}
+
+#[test]
+fn a_disk_with_records_of_version_1_gives_the_report_of_version_1() {
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| root.path().join(name);
+    for file in [".move-7-pvc-1/data/f", "pvc-2.img", ".imported-pvc-4/f", ".deleting-pvc-5/f", "other/f"] {
+        files::write_public(&path(file), "data").unwrap();
+    }
+    for mount_point in ["pvc-2", "pvc-6"] {
+        DirBuilder::new().mode(0o0).create(path(mount_point)).unwrap();
+    }
+    fs::create_dir(path("pvc-3")).unwrap();
+    files::write_public(&path(".records/pvc-1"), include_str!("../../../testdata/volume-record-v1.json"))
+        .unwrap();
+    files::write_public(&path(".records/pvc-5"), "{}").unwrap();
+
+    let report = Report { query: "q1".to_owned(), ..Report::scan(root.path()).unwrap() };
+    assert_eq!(Report::decode(&report.encode()).unwrap(), Report::decode(REPORT_V1).unwrap());
+    assert!(!path(".records/pvc-5").exists());
+
+    std::os::unix::fs::symlink(path("unmounted"), path("link")).unwrap();
+    assert!(Report::scan(&path("link/volumes")).is_err());
+    assert_eq!(Report::scan(&path("new")).unwrap(), Report::default());
+}
+
+#[test]
+fn a_report_counts_only_if_it_is_valid_and_responds_to_the_last_query() {
+    let silence = |annotations| {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let node = json!({"metadata": {"annotations": annotations}, "status": status});
+        current_report(&serde_json::from_value(node).unwrap()).err()
+    };
+
+    assert_eq!(silence(json!({QUERY: "q1", REPORT: REPORT_V1})), None);
+    assert_eq!(silence(json!({QUERY: "q2", REPORT: REPORT_V1})), Some(Silence::NoResponse));
+    assert_eq!(silence(json!({QUERY: "q1"})), Some(Silence::NeverReported));
+    for name in ["pvc-2", "default/data", "w2"] {
+        let report = REPORT_V1.replace(name, &format!("{name} --force"));
+        assert!(matches!(silence(json!({QUERY: "q1", REPORT: report})), Some(Silence::Failed(_))), "{name}");
+    }
+}

@@ -1,0 +1,164 @@
+//! The order of a move: [`copy`], [`publish`] and [`clean_up`]. After any failure or crash, the last two run again from
+//! the stored journal, and finish or undo the move.
+
+use anyhow::{Context, Result, ensure};
+use client::Object;
+use k8s_openapi::api::core::v1::Node;
+
+use super::rsync::Pass;
+use super::steps::Step;
+use crate::volumes::journal::{Journal, Phase};
+use crate::volumes::model::{MOVING_TO, Volume};
+
+/// The API and the agents. A call that fails may have taken effect, or may still do so.
+pub(super) trait Cluster {
+    /// Fails if the stored journal has changed.
+    async fn save(&self, journal: &mut Journal) -> Result<()>;
+    async fn forget(&self, journal: &Journal) -> Result<()>;
+    async fn node(&self, name: &str) -> Result<Option<Node>>;
+    async fn volume(&self, name: &str) -> Result<Option<Volume>>;
+    /// Sets or removes the annotation that makes new pods of the volume wait.
+    async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()>;
+    async fn delete_volume(&self, volume: &Volume) -> Result<()>;
+    async fn create_volume(&self, volume: &Volume) -> Result<()>;
+    /// Evicts the volumes' pods from the source, and waits until they are gone.
+    async fn stop_pods(&self, journal: &Journal) -> Result<()>;
+    async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()>;
+    async fn transfer(&self, journal: &Journal, volume: &Volume, pass: Pass) -> Result<()>;
+}
+
+/// Starts a move, and takes it up to its commit.
+pub(super) async fn copy(cluster: &impl Cluster, mut journal: Journal) -> Result<()> {
+    cluster.save(&mut journal).await?;
+    for volume in &journal.volumes {
+        cluster.step(&journal, &journal.source, volume, Step::Prepare).await?;
+        cluster.step(&journal, &journal.target, volume, Step::Prepare).await?;
+        cluster.transfer(&journal, volume, Pass::First).await?;
+    }
+    // Another control plane may have aborted the move meanwhile.
+    cluster.save(&mut journal).await?;
+    for volume in &journal.volumes {
+        cluster.mark(volume, Some(&journal.target)).await?;
+    }
+    cluster.stop_pods(&journal).await?;
+    for volume in &journal.volumes {
+        cluster.step(&journal, &journal.source, volume, Step::Fence).await?;
+        cluster.transfer(&journal, volume, Pass::Final).await?;
+    }
+    journal.volumes = originals(cluster, &journal).await?.context("a volume was deleted during the move")?;
+    journal.phase = Phase::Committed;
+    cluster.save(&mut journal).await
+}
+
+/// Gives pods the target's copies if the move is committed, and otherwise the source's.
+pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Result<()> {
+    let outcome = match journal.phase {
+        Phase::Copying => Phase::Aborted,
+        Phase::Committed => switch(cluster, journal).await?,
+        decided @ (Phase::Aborted | Phase::Switched) => decided,
+    };
+    if journal.phase != outcome {
+        journal.phase = outcome;
+        cluster.save(journal).await?;
+    }
+    let node = if outcome == Phase::Aborted { &journal.source } else { &journal.target };
+    let has_node = cluster.node(node).await?.is_some();
+    let mut installed = Ok(());
+    for volume in &journal.volumes {
+        let present = cluster.volume(volume.name()).await?.filter(|present| present.node() == Some(node));
+        if has_node && installed.is_ok() {
+            let step = Step::Install { must_exist: present.is_some() };
+            installed = cluster.step(journal, node, volume, step).await;
+        }
+        // Also after a failure: the pods of a volume that was never fenced need no agent.
+        if let Some(present) = present {
+            cluster.mark(&present, None).await?;
+        }
+    }
+    installed
+}
+
+/// Deletes the copies that [`publish`] did not choose, and ends the move. If the chosen node has left the cluster they
+/// stay, and the result says so.
+pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Result<Option<String>> {
+    let Journal { source, target, id, .. } = journal;
+    let (chosen, other) = match journal.phase {
+        Phase::Aborted => (source, target),
+        Phase::Switched => (target, source),
+        Phase::Copying | Phase::Committed => unreachable!("a move is published before it is cleaned up"),
+    };
+    let is_lost = cluster.node(chosen).await?.is_none();
+    if !is_lost && cluster.node(other).await?.is_some() {
+        for volume in &journal.volumes {
+            cluster.step(journal, other, volume, Step::Discard).await?;
+        }
+    }
+    cluster.forget(journal).await?;
+    Ok(is_lost.then(|| {
+        format!(
+            "{chosen} was removed with its volumes. {other} keeps a copy, which may be old or incomplete, in {}",
+            journal.directory.join(format!(".move-{id}-*")).display()
+        )
+    }))
+}
+
+/// Points the PersistentVolumes at the target, or back at the source if the target was removed. Both are safe until
+/// the result is stored, because neither node has installed its copy.
+async fn switch(cluster: &impl Cluster, journal: &mut Journal) -> Result<Phase> {
+    let Some(target) = cluster.node(&journal.target).await? else {
+        let mut source = cluster.node(&journal.source).await?.unwrap_or_default();
+        source.metadata.name = Some(journal.source.clone());
+        replace_volumes(cluster, journal, &source).await?;
+        return Ok(Phase::Aborted);
+    };
+    confirm(cluster, journal).await?;
+    replace_volumes(cluster, journal, &target).await?;
+    // The target may have been lost meanwhile.
+    confirm(cluster, journal).await?;
+    Ok(Phase::Switched)
+}
+
+async fn confirm(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
+    for volume in &journal.volumes {
+        cluster.step(journal, &journal.target, volume, Step::Confirm).await?;
+    }
+    Ok(())
+}
+
+/// Recreates the PersistentVolumes on `node`, since their path and node affinity are immutable. They stay marked.
+async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &Node) -> Result<()> {
+    for index in 0..journal.volumes.len() {
+        if let Some(present) = cluster.volume(journal.volumes[index].name()).await? {
+            match present.node().unwrap_or_default() {
+                name if name == node.name() && !present.is_terminating() => continue,
+                name if name == journal.source => journal.volumes[index] = present.clone(),
+                name => ensure!(
+                    name == journal.target,
+                    "the PersistentVolume {} was replaced meanwhile",
+                    present.name()
+                ),
+            }
+            // This fails if the outcome has been stored since, and keeps a late request from storing it.
+            cluster.save(journal).await?;
+            cluster.delete_volume(&present).await?;
+        }
+        let old = &journal.volumes[index];
+        let mut new = old.relocated(node, &journal.path(node.name(), old));
+        new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();
+        cluster.create_volume(&new).await?;
+    }
+    Ok(())
+}
+
+/// The current state of the source's PersistentVolumes; `None` if one is being deleted, gone or replaced.
+async fn originals(cluster: &impl Cluster, journal: &Journal) -> Result<Option<Vec<Volume>>> {
+    let mut found = Vec::new();
+    for old in &journal.volumes {
+        let present = cluster.volume(old.name()).await?;
+        found.push(
+            present
+                .filter(|one| one.uid() == old.uid() && !one.is_terminating() && !one.is_being_reclaimed()),
+        );
+    }
+    Ok(found.into_iter().collect())
+}

@@ -1,0 +1,152 @@
+//! The coordinator's calls to the real API server and agents, with their progress output.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use client::{Client, Key, PatchKind, Target};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use serde_json::json;
+use tokio::sync::Mutex;
+
+use super::coordinator::Cluster;
+use super::protocol::{self, Operation, Request};
+use super::rsync::{Pass, Role};
+use super::steps::Step;
+use crate::backups::space;
+use crate::cluster::eviction::budgets::Pace;
+use crate::cluster::eviction::{self, GracePeriod};
+use crate::progress::{Progress, Timeout};
+use crate::volumes::inventory::{Inventory, ensure_predecessors_ready, ensure_replaceable, pods_on};
+use crate::volumes::journal::Journal;
+use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::placement::{self, Trials};
+use crate::volumes::recover::restore;
+use crate::volumes::transfer::Transfers;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Live {
+    pub client: Client,
+    pub transfers: Transfers,
+    pub progress: Mutex<Progress>,
+    pub timeout: Timeout,
+    pub grace: GracePeriod,
+    pub stopped: Cell<Option<Stopped>>,
+    /// Whether the files of the current move are mostly holes.
+    pub is_sparse: Cell<bool>,
+}
+
+/// The pods that a move has evicted, as they were before.
+pub(super) struct Stopped {
+    pub since: Instant,
+    pub pods: Vec<Pod>,
+}
+
+/// The pods of `node` that use the volumes, or have yet to release them.
+pub(crate) async fn pods_to_stop(client: &Client, node: &str, volumes: &[Volume]) -> Result<Vec<Pod>> {
+    let mut pods = pods_on(client, node, volumes).await?;
+    // An evicted pod is finished before the kubelet has released its volumes.
+    pods.retain(|pod| !eviction::is_finished(pod) || pod.metadata.deletion_timestamp.is_some());
+    Ok(pods)
+}
+
+impl Live {
+    /// Waits until all pods of the volumes may be evicted at once, and would be replaced.
+    pub(super) async fn ensure_can_stop(&self, source: &str, volumes: &[Volume]) -> Result<()> {
+        let list = async || pods_to_stop(&self.client, source, volumes).await;
+        ensure_replaceable(&self.client, &list().await?).await?;
+
+        let check = async || ensure_predecessors_ready(&self.client, &list().await?).await;
+        if check().await.is_err() {
+            Progress::new(self.timeout).until("Waiting for a StatefulSet's earlier replicas", check).await?;
+        }
+
+        eviction::check(&self.client, list, Pace::Together, self.timeout).await
+    }
+
+    pub(super) async fn show(&self, text: &str) {
+        self.progress.lock().await.show(text);
+    }
+}
+
+impl Cluster for Live {
+    async fn save(&self, journal: &mut Journal) -> Result<()> {
+        journal.save(&self.client).await
+    }
+
+    async fn forget(&self, journal: &Journal) -> Result<()> {
+        journal.delete(&self.client).await
+    }
+
+    async fn node(&self, name: &str) -> Result<Option<Node>> {
+        Ok(self.client.api().get(&Key::new("", name)).await?)
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<Volume>> {
+        Ok(restore::get(&self.client, &Target::of::<PersistentVolume>().named(name)).await?.map(Volume))
+    }
+
+    async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()> {
+        let patch = json!({"metadata": {"uid": volume.uid(), "annotations": {MOVING_TO: target}}});
+        self.client
+            .api::<PersistentVolume>()
+            .patch(&Key::new("", volume.name()), PatchKind::Merge, &patch)
+            .await?;
+        Ok(())
+    }
+
+    async fn delete_volume(&self, volume: &Volume) -> Result<()> {
+        restore::delete_object(&self.client, volume.name(), volume.uid()).await
+    }
+
+    async fn create_volume(&self, volume: &Volume) -> Result<()> {
+        self.client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.0)?).await?;
+        Ok(())
+    }
+
+    async fn stop_pods(&self, journal: &Journal) -> Result<()> {
+        let Journal { source, target, volumes, .. } = journal;
+        let client = &self.client;
+
+        // The first pass may have taken hours.
+        self.show(&format!("Checking {target} again")).await;
+        let inventory = Inventory::read(client).await?;
+        Trials::run(client, self.timeout, async |trials| {
+            placement::target(client, trials, &inventory, volumes, Some(target), async |_| Ok(())).await
+        })
+        .await?;
+        self.ensure_can_stop(source, volumes).await?;
+
+        let list = async || pods_to_stop(client, source, volumes).await;
+        let pods = list().await?;
+        self.stopped.set((!pods.is_empty()).then(|| Stopped { since: Instant::now(), pods }));
+        eviction::stop(client, &format!("Stopping the pods on {source}"), list, self.grace, self.timeout)
+            .await
+    }
+
+    async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {
+        protocol::call(&self.transfers, node, Request::of_move(journal, node, volume, Operation::Step(step)))
+            .await
+    }
+
+    async fn transfer(&self, journal: &Journal, volume: &Volume, pass: Pass) -> Result<()> {
+        let compress = volume.is_sized() || self.is_sparse.get();
+        let ends =
+            [(&*journal.source, Role::Sender), (&*journal.target, Role::Receiver)].map(|(node, role)| {
+                (node, Request::of_move(journal, node, volume, Operation::Transfer { role, pass, compress }))
+            });
+        let verb = if pass == Pass::First { "Copying" } else { "Comparing" };
+        let bytes = Cell::new(0);
+        let report = async {
+            loop {
+                self.show(&format!("{verb} {}: {} sent", volume.label(), space::display(bytes.get()))).await;
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = protocol::connect(&self.transfers, ends, &bytes) => result,
+            never = report => never,
+        }
+    }
+}

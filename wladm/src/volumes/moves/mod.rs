@@ -1,0 +1,20 @@
+//! Moves the built-in provisioner's local volumes between nodes.
+//!
+//! A control plane coordinates, and the two agents run rsync over a [`link`]. The order of operations, on which
+//! the data's safety rests, is in [`coordinator`] and [`steps`]. Both do their I/O through traits, and so also run in
+//! the simulation.
+
+pub(crate) mod abandoned;
+pub(crate) mod agent;
+pub(crate) mod mover;
+pub(crate) mod protocol;
+
+pub(super) mod live;
+pub(super) mod steps;
+
+mod coordinator;
+pub(crate) mod disk;
+mod link;
+mod rsync;
+#[cfg(test)]
+mod simulation;

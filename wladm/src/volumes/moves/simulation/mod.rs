@@ -1,0 +1,45 @@
+//! Runs the real coordinator and node steps on a model of disks, pods and the API. Each fault strikes before and after
+//! each operation in turn. The seed decides what pods do, which unsynced writes survive, and when more faults follow.
+
+mod world;
+
+use anyhow::Result;
+use futures_util::FutureExt;
+
+use self::world::{FAULTS, Fault, World};
+use super::coordinator;
+use crate::volumes::journal::Journal;
+
+/// What the command does after `copy`, and the agent after a crash.
+async fn end(world: &World) -> Result<()> {
+    let Some(mut journal) = world.journal() else { return Ok(()) };
+    coordinator::publish(world, &mut journal).await?;
+    coordinator::clean_up(world, &journal).await.map(drop)
+}
+
+/// Returns whether the fault struck, and whether the volumes moved.
+async fn run(seed: u64, fault: Fault, tick: u32) -> (bool, bool) {
+    let world = World::new(seed, fault, tick);
+    _ = coordinator::copy(&world, Journal::version_1()).await;
+    let mut attempts = 0..20;
+    while let Err(error) = end(&world).await {
+        assert!(attempts.next().is_some(), "{}: the move never ends: {error}", world.name);
+        world.restart_coordinator();
+    }
+    world.finish()
+}
+
+#[test]
+fn one_whole_copy_survives_every_fault_and_nothing_is_left() {
+    let seeds = std::env::var("WINDLASS_SEEDS").map_or(6, |seeds| seeds.parse().unwrap());
+    let mut outcomes = [0; 2];
+    for seed in 0..seeds {
+        for fault in FAULTS {
+            let runs = (1..).map(|tick| run(seed, fault, tick).now_or_never().unwrap());
+            runs.take_while(|(has_struck, _)| *has_struck)
+                .for_each(|(_, moved)| outcomes[usize::from(moved)] += 1);
+        }
+    }
+    println!("undone and finished moves: {outcomes:?}");
+    assert!(outcomes.iter().all(|count| *count > 100), "{outcomes:?}");
+}

@@ -1,0 +1,316 @@
+//! Gives the volumes of a lost host to other nodes, with their data from archives.
+//!
+//! Each volume goes by itself: the scheduler chooses a node, that node gets the data, the PersistentVolume follows, and
+//! only then are the old pods deleted. Until the PersistentVolume follows, the lost host's copy stays the current one.
+//! After that, [`repair`](super::repair) sets that copy aside if the host returns.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{Client, Key, ListOptions, Object};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use super::repair::Repairer;
+use super::restore::Delivery;
+use crate::cluster::{self, eviction};
+use crate::node::host::Host;
+use crate::progress::{Progress, Timeout};
+use crate::volumes::backup::Entry;
+use crate::volumes::inventory::{Inventory, is_transient, node_of, pods_on, unfinished_move, uses, uses_any};
+use crate::volumes::journal::Journal;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
+use crate::volumes::model::{UNVERIFIED, Volume};
+use crate::volumes::moves::mover::{Mover, ensure_replaced};
+use crate::volumes::placement::{self, Rehearsal, Trials};
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
+
+/// How long the pods of one volume have to take their node's capacity, before the next volume is placed regardless.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The volumes that a lost host has, or had.
+pub(crate) struct Stranded {
+    pub groups: Vec<Group>,
+    /// The volumes that no archive may fill, each with the reason.
+    pub objections: Vec<(Volume, String)>,
+    /// The volumes that an earlier run has recovered.
+    pub recovered: Vec<Volume>,
+}
+
+/// Volumes that share a workload.
+pub(crate) struct Group {
+    pub stranded: Vec<Volume>,
+    /// Those that an earlier run has recovered.
+    pub recovered: Vec<Volume>,
+}
+
+/// This host's right to recover the volumes of the host `lost`. Its methods block.
+pub(crate) struct Failover<'a> {
+    host: &'a Host,
+    client: &'a Client,
+    runtime: &'a Handle,
+    lost: &'a str,
+    timeout: Timeout,
+    repairer: Repairer<'a>,
+    pub transfers: Transfers,
+    /// The recovered volumes, and the pods that used them or waited for them.
+    volumes: Vec<Volume>,
+    pods: Vec<Pod>,
+}
+
+impl Stranded {
+    /// Fails unless the node `lost` is down or removed.
+    pub(crate) async fn find(host: &Host, client: &Client, lost: &str) -> Result<Self> {
+        ensure_down(client, lost).await?;
+        let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
+        let inventory = Inventory::read(client).await?;
+
+        let mut recovered = inventory.volumes.clone();
+        recovered.retain(|volume| volume.recovered_from() == Some(lost));
+        let mut found = Self { groups: Vec::new(), objections: Vec::new(), recovered };
+
+        let mut eligible = BTreeSet::new();
+        for volume in inventory.volumes.iter().filter(|volume| volume.node() == Some(lost)) {
+            match objection(&survey, volume) {
+                _ if is_transient(client, volume).await? => {}
+                Some(why) => found.objections.push((volume.clone(), why)),
+                None => _ = eligible.insert(volume.name()),
+            }
+        }
+        for volume in &inventory.volumes {
+            if eligible.contains(volume.name()) {
+                let mut stranded = inventory.group(volume);
+                let workloads = inventory.workloads(&stranded);
+                stranded.retain(|member| eligible.remove(member.name()));
+
+                let mut recovered = found.recovered.clone();
+                recovered.retain(|other| workloads.iter().any(|workload| uses(&workload.pod, other)));
+                found.groups.push(Group { stranded, recovered });
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl<'a> Failover<'a> {
+    /// Waits for this host's moves and volume backups, and ends an interrupted move.
+    pub(crate) fn open(
+        host: &'a Host,
+        client: &'a Client,
+        runtime: &'a Handle,
+        lost: &'a str,
+        timeout: Timeout,
+    ) -> Result<Self> {
+        let (repairer, transfers) = runtime.block_on(async {
+            if Journal::load(client).await?.is_some_and(|journal| !journal.is_backup()) {
+                drop(Mover::open(host, client, timeout).await?);
+            }
+            await_journal(client, timeout).await?;
+
+            let mut progress = Progress::new(timeout);
+            let listen = async || Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await;
+            let transfers = match listen().await {
+                Ok(transfers) => transfers,
+                Err(_) => progress.until("Waiting for this host's volume backup", listen).await?,
+            };
+            // Only now, since a backup that has the port may need this lock to go on.
+            let repairer = Repairer::wait(host, client, &mut progress).await?;
+            anyhow::Ok((repairer, transfers))
+        })?;
+
+        let (volumes, pods) = (Vec::new(), Vec::new());
+        Ok(Self { host, client, runtime, lost, timeout, repairer, transfers, volumes, pods })
+    }
+
+    /// Fills the `planned` volume with the `data` of `entry`, on the node `to` or on the scheduler's choice, and returns
+    /// that node.
+    pub(crate) fn recover(
+        &mut self,
+        planned: &Volume,
+        backup: Timestamp,
+        entry: &Entry,
+        data: &mut dyn Read,
+        to: Option<&str>,
+    ) -> Result<String> {
+        let runtime = self.runtime;
+        runtime.block_on(self.await_scheduling())?;
+
+        // The user may have taken long to confirm, and the archive to arrive.
+        let volume = runtime.block_on(self.look_again(planned))?;
+
+        let mut rejections = Vec::new();
+        let (target, delivery) = loop {
+            let target = runtime.block_on(self.place(&volume, to, &rejections))?;
+            // No pod has used what that node may have from an earlier run, and overwriting only sets it aside.
+            match Delivery::offer(&mut self.transfers, entry, &volume, &target, true) {
+                Ok(delivery) => break (target, delivery.context("the node declined the data")?),
+                Err(error) => rejections.push((target, format!("{error:#}"))),
+            }
+        };
+
+        let mut progress = Progress::new(self.timeout);
+        progress.show(&format!("Restoring {} on {target}", volume.label()));
+        runtime.block_on(volume.patch(self.client, volume.recovering(&target, backup)))?;
+        delivery.send(data)?;
+
+        runtime.block_on(async {
+            await_journal(self.client, self.timeout).await?;
+            ensure_down(self.client, self.lost).await.context("its own data stays in use")?;
+            let volume =
+                volume.patch(self.client, json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).await?;
+            self.repairer.relocate(&volume, &target).await?;
+            self.release_pods(&volume).await
+        })?;
+        Ok(target)
+    }
+
+    /// Deletes the pods that the lost host has for a recovered volume, and notes all its pods for [`Self::finish`].
+    pub(crate) async fn release_pods(&mut self, volume: &Volume) -> Result<()> {
+        let pods = self.client.api::<Pod>();
+        for pod in self.pods_of(volume).await? {
+            if self.pods.iter().all(|known| (known.uid(), known.key()) != (pod.uid(), pod.key())) {
+                self.pods.push(pod);
+            }
+        }
+        self.volumes.push(volume.clone());
+
+        // No kubelet will confirm the deletion, and the user has said that nothing runs there.
+        for pod in pods_on(self.client, self.lost, std::slice::from_ref(volume)).await? {
+            let preconditions =
+                Some(Preconditions { uid: Some(pod.uid().to_owned()), resource_version: None });
+            let options =
+                DeleteOptions { grace_period_seconds: Some(0), preconditions, ..Default::default() };
+            pods.delete_with(&pod.key(), options).await?;
+
+            if pod.controller().is_none() && !eviction::is_finished(&pod) {
+                let note = format!("The pod {} has no controller: create it again.", pod.key());
+                Progress::new(self.timeout).note(&note);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the workloads of the recovered volumes are ready, except those that need another of the lost host's.
+    /// Returns whether there were any.
+    pub(crate) fn finish(self) -> Result<bool> {
+        let Self { client, runtime, lost, timeout, repairer, transfers, volumes, mut pods, .. } = self;
+        drop((repairer, transfers));
+
+        runtime.block_on(async {
+            let mut left = Volume::list(client).await?;
+            left.retain(|volume| volume.node() == Some(lost));
+            pods.retain(|pod| pod.controller().is_some() && !uses_any(pod, &left));
+            if pods.is_empty() {
+                return Ok(false);
+            }
+
+            // A StatefulSet's pod that was replaced while it waited for a second volume counts once.
+            pods.sort_by_key(Object::key);
+            pods.dedup_by_key(|pod| pod.key());
+            let started = Instant::now();
+            let check = async || ensure_replaced(client, &pods, &volumes, started).await;
+            Progress::new(timeout).until("Starting the pods", check).await.map(|()| true)
+        })
+    }
+
+    /// The volume as it is now, if an archive may still fill it.
+    async fn look_again(&self, planned: &Volume) -> Result<Volume> {
+        ensure_down(self.client, self.lost).await?;
+        let survey = Survey::take(self.host, self.client, RESPONSE_TIMEOUT).await?;
+
+        let present = survey.volume(planned.name()).filter(|volume| {
+            volume.uid() == planned.uid() && volume.claim() == planned.claim() && !volume.is_being_reclaimed()
+        });
+        let volume = present.context("it has changed meanwhile: run the command again")?;
+        match objection(&survey, volume) {
+            Some(why) => bail!(why),
+            None => Ok(volume.clone()),
+        }
+    }
+
+    /// Chooses a node for the volume and for those that must follow it. `rejections` are nodes, each with its reason.
+    async fn place(
+        &self,
+        volume: &Volume,
+        to: Option<&str>,
+        rejections: &[(String, String)],
+    ) -> Result<String> {
+        let Self { host, client, lost, timeout, .. } = *self;
+        await_journal(client, timeout).await?;
+        let inventory = Inventory::read(client).await?;
+        let group = inventory.group(volume);
+
+        let accept = async |node: &str| match rejections.iter().find(|(rejecting, _)| rejecting == node) {
+            Some((_, why)) => bail!("{node}: {why}"),
+            None => Ok(()),
+        };
+        let search = async |trials: &Trials<'_>| {
+            placement::target(client, trials, &inventory, &group, to, accept).await
+        };
+        Rehearsal { host, client, source: lost, timeout }.with_trials(search).await
+    }
+
+    /// Lets the scheduler see the capacity that the last volume's pods need. They may rightly wait for longer, as for
+    /// another replica, so the timeout is no failure.
+    async fn await_scheduling(&self) -> Result<()> {
+        let Some(last) = self.volumes.last() else { return Ok(()) };
+        let mut left = Volume::list(self.client).await?;
+        left.retain(|volume| volume.node() == Some(self.lost));
+        if !self.pods.iter().any(|pod| uses(pod, last) && pod.controller().is_some() && !uses_any(pod, &left))
+        {
+            return Ok(());
+        }
+
+        let started = Instant::now();
+        let is_placed = |pod: &Pod| node_of(pod).is_some_and(|node| node != self.lost);
+        while !self.pods_of(last).await?.iter().any(is_placed) && started.elapsed() < SCHEDULING_TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The unfinished pods that name the volume's claim.
+    async fn pods_of(&self, volume: &Volume) -> Result<Vec<Pod>> {
+        let Some(claim) = volume.claim() else { return Ok(Vec::new()) };
+        let mut pods = self.client.api::<Pod>().list(&claim.namespace, &ListOptions::default()).await?;
+        pods.retain(|pod| uses(pod, volume) && !eviction::is_finished(pod));
+        Ok(pods)
+    }
+}
+
+/// Waits while a backup on another control plane has pods stopped, since it then has the journal of moves.
+async fn await_journal(client: &Client, timeout: Timeout) -> Result<()> {
+    let check = async || unfinished_move(client, None).await?.map_or(Ok(()), |unfinished| bail!(unfinished));
+    if check().await.is_ok() {
+        return Ok(());
+    }
+    Progress::new(timeout).until("Waiting for a volume backup", check).await
+}
+
+async fn ensure_down(client: &Client, name: &str) -> Result<()> {
+    let node = client.api::<Node>().get(&Key::new("", name)).await?;
+    ensure!(
+        !node.as_ref().is_some_and(cluster::is_ready),
+        "{name} is Ready. If its host has just failed, wait a minute. To take a volume from a running host, use \
+         `wladm volume move`"
+    );
+    Ok(())
+}
+
+/// Why an archive must not replace the volume's data: another disk has a copy, which may be newer.
+pub(super) fn objection(survey: &Survey, volume: &Volume) -> Option<String> {
+    if survey.verdict(volume) == Verdict::Changing || volume.is_terminating() {
+        return Some("it is being moved or deleted: see `wladm volume list`".to_owned());
+    }
+
+    let copies = survey.candidates(volume.name());
+    let is_resumed =
+        volume.recovery_target().is_some_and(|target| copies.iter().all(|copy| copy.node == target));
+    if is_resumed { None } else { survey.objection_to_restore(volume) }
+}

@@ -1,0 +1,11 @@
+//! Gives a claim its data again, after the loss of a host or a restore of the cluster.
+
+pub(crate) mod adopt;
+pub(crate) mod failover;
+pub(crate) mod plan;
+pub(crate) mod repair;
+pub(crate) mod restore;
+pub(crate) mod restored;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,270 @@
+//! Brings PersistentVolumes in line with the disks, as far as the nodes' records or the user's choice decide it. Nothing
+//! here deletes data.
+
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use client::{Client, Key, ListOptions, Object, Target};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use serde_json::json;
+
+use super::restore;
+use crate::cluster::eviction;
+use crate::node::host::Host;
+use crate::progress::{Progress, Timeout};
+use crate::volumes::inventory::{node_of, uses};
+use crate::volumes::journal::{Journal, Phase};
+use crate::volumes::location::report::Contents;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Survey, Verdict};
+use crate::volumes::model::{RECOVERED_FROM, REPRIEVED, UNVERIFIED, Volume};
+use crate::volumes::moves::mover;
+use crate::volumes::moves::protocol::{Ends, Operation, Request, call};
+use crate::volumes::moves::steps::Step;
+use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
+
+/// A volume is followed in one round, and settled in the next.
+const MAX_ROUNDS: usize = 2;
+
+/// This host's right to repair volumes, which excludes its moves.
+pub(crate) struct Repairer<'a> {
+    host: &'a Host,
+    client: &'a Client,
+    _lock: File,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Action<'a> {
+    /// Points the PersistentVolume at this copy.
+    Follow(Replica<'a>),
+    /// Ends the verification of a volume that is in its place.
+    Settle,
+    /// Lets a deletion that a restore has held back go on, since the data is gone.
+    Release,
+}
+
+/// Repairs what needs no decision, and returns the state after that. A volume that fails is reported and skipped.
+pub(crate) async fn survey(host: &Host, client: &Client, timeout: Timeout) -> Result<Survey> {
+    let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
+    if !has_work(&survey) {
+        return Ok(survey);
+    }
+
+    let mut progress = Progress::new(timeout);
+    let repairer = Repairer::wait(host, client, &mut progress).await?;
+    repairer.run(RESPONSE_TIMEOUT, |line| progress.note(line)).await
+}
+
+pub(crate) fn has_work(survey: &Survey) -> bool {
+    survey.volumes.iter().any(|volume| action(survey, volume).is_some())
+}
+
+pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Action<'a>> {
+    match survey.verdict(volume) {
+        _ if volume.is_being_reclaimed() => None,
+        Verdict::Proven(replica) => Some(Action::Follow(replica)),
+        // Settling sets the lost host's copy aside, which takes both nodes, unless that host has been removed.
+        Verdict::Unknown if volume.recovered_from().is_some() => None,
+        _ if volume.recovered_from().is_some_and(|lost| survey.silence(lost).is_some()) => None,
+        Verdict::InPlace if volume.is_unverified() => Some(Action::Settle),
+        Verdict::Unknown if volume.is_unverified() && volume.is_chosen() => Some(Action::Settle),
+        Verdict::Missing if volume.is_reprieved() && survey.report(volume.node()?).is_some() => {
+            Some(Action::Release)
+        }
+        _ => None,
+    }
+}
+
+impl<'a> Repairer<'a> {
+    pub(crate) fn open(host: &'a Host, client: &'a Client) -> Result<Self> {
+        Ok(Self { host, client, _lock: mover::lock()? })
+    }
+
+    pub(super) async fn wait(host: &'a Host, client: &'a Client, progress: &mut Progress) -> Result<Self> {
+        progress.until("Comparing the volumes with the nodes' disks", async || Self::open(host, client)).await
+    }
+
+    /// Does what [`survey`] does. Nodes have `timeout` for their first report.
+    pub(crate) async fn run(&self, timeout: Duration, notify: impl Fn(&str)) -> Result<Survey> {
+        let mut survey = Survey::take(self.host, self.client, timeout).await?;
+        let mut rounds = 0..MAX_ROUNDS;
+        while has_work(&survey) && rounds.next().is_some() {
+            for volume in &survey.volumes {
+                // An earlier round's failure is tried again, and would be printed twice.
+                if let Err(error) = self.repair(&survey, volume, &notify).await
+                    && rounds.is_empty()
+                {
+                    notify(&format!("Cannot repair {} yet: {error:#}", volume.label()));
+                }
+            }
+            survey = Survey::take(self.host, self.client, RESPONSE_TIMEOUT).await?;
+        }
+        Ok(survey)
+    }
+
+    pub(super) async fn repair(&self, survey: &Survey, volume: &Volume, notify: impl Fn(&str)) -> Result<()> {
+        match action(survey, volume) {
+            None => Ok(()),
+            Some(Action::Follow(replica)) => {
+                self.point_at(volume, replica, None).await?;
+                notify(&format!(
+                    "{} is on {}, as the nodes' records of its move prove.",
+                    volume.label(),
+                    replica.node
+                ));
+                Ok(())
+            }
+            Some(Action::Settle) => self.settle(survey, volume, notify).await,
+            Some(Action::Release) => {
+                let patch = json!({
+                    "metadata": {"annotations": {REPRIEVED: null}},
+                    "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+                });
+                volume.patch(self.client, patch).await.map(drop)
+            }
+        }
+    }
+
+    /// Makes `replica` the volume's data. `chosen` is its node if the user has decided so.
+    pub(super) async fn point_at(
+        &self,
+        volume: &Volume,
+        replica: Replica<'_>,
+        chosen: Option<&str>,
+    ) -> Result<()> {
+        // First, so that an agent goes on if this process dies.
+        let volume = volume.patch(self.client, Volume::unverified(chosen)).await?;
+        self.install(&volume, replica).await?;
+        if volume.node() == Some(replica.node) && !volume.is_terminating() {
+            return Ok(());
+        }
+        self.relocate(&volume, replica.node).await
+    }
+
+    /// Replaces the PersistentVolume by one on `node`, which has the data.
+    pub(super) async fn relocate(&self, volume: &Volume, node: &str) -> Result<()> {
+        let directory = self.host.volume_directory();
+        let new = volume.relocated(&self.node(node).await?, &directory.join(volume.name()));
+        let new: PersistentVolume = api::decode::from_value(&new.0)?;
+
+        // As a committed move without work directories, the replacement excludes other moves and survives a crash.
+        let mut journal = Journal {
+            id: rand::random(),
+            coordinator: self.host.machine.name.clone(),
+            source: volume.node().unwrap_or_default().to_owned(),
+            target: node.to_owned(),
+            directory,
+            volumes: vec![volume.clone()],
+            phase: Phase::Committed,
+            backup_deadline: None,
+            resource_version: None,
+        };
+        journal.save(self.client).await.context("another move may be running: see `wladm volume list`")?;
+
+        let present =
+            restore::get(self.client, &Target::of::<PersistentVolume>().named(volume.name())).await?;
+        let is_same = present.is_some_and(|present| Volume(present).uid() == volume.uid());
+        if is_same {
+            restore::delete_object(self.client, volume.name(), volume.uid()).await?;
+            self.client.api().create(&new).await?;
+        }
+        journal.delete(self.client).await?;
+        ensure!(is_same, "the PersistentVolume was replaced meanwhile");
+        Ok(())
+    }
+
+    /// Puts a copy that is in a work directory at the volume's path.
+    pub(super) async fn install(&self, volume: &Volume, replica: Replica<'_>) -> Result<()> {
+        let Some(id) = replica.staged_by else { return Ok(()) };
+        self.steps(volume, replica, id, None, &[Step::Install { must_exist: true }]).await
+    }
+
+    pub(super) async fn node(&self, name: &str) -> Result<Node> {
+        let node = self.client.api().get(&Key::new("", name)).await?;
+        node.with_context(|| format!("the cluster has no node {name}: see `wladm status`"))
+    }
+
+    /// Has the node of `replica` run steps of the move `id`.
+    pub(super) async fn steps(
+        &self,
+        volume: &Volume,
+        replica: Replica<'_>,
+        id: u32,
+        ends: Option<&Ends>,
+        steps: &[Step],
+    ) -> Result<()> {
+        let transfers = Transfers::listen(self.host, self.client.clone(), IDLE_TIMEOUT).await?;
+        // A restored sized volume is a directory until its first pod starts.
+        let volume = volume.clone().with_image(matches!(replica.contents, Contents::Image(_)));
+
+        for step in steps {
+            let path = self.host.volume_directory().join(volume.name());
+            let request =
+                Request { id, path, ends: ends.cloned(), ..Request::new(&volume, Operation::Step(*step)) };
+            call::<()>(&transfers, replica.node, request).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&self, survey: &Survey, volume: &Volume, notify: impl Fn(&str)) -> Result<()> {
+        let home = volume.node().unwrap_or_default();
+        self.replace_stranded_pods(volume, notify).await?;
+
+        // The copies that the user has decided against are fenced as in a move, so a later restore follows the choice.
+        let own = survey.candidates(volume.name()).into_iter().find(|replica| replica.node == home);
+        if let Some(own) = own {
+            for rival in survey.rivals(volume.name(), home) {
+                let ends = Ends { source: rival.node.to_owned(), target: home.to_owned() };
+                let id = choice_id(volume);
+                self.steps(
+                    volume,
+                    own,
+                    id,
+                    Some(&ends),
+                    &[Step::Prepare, Step::Install { must_exist: true }],
+                )
+                .await?;
+                self.steps(volume, rival, id, Some(&ends), &[Step::Prepare, Step::Fence]).await?;
+            }
+        }
+        let settled =
+            json!({"metadata": {"labels": {UNVERIFIED: null}, "annotations": {RECOVERED_FROM: null}}});
+        volume.patch(self.client, settled).await.map(drop)
+    }
+
+    /// Deletes the volume's pods on other nodes. They cannot start, or use a copy that the user has given up, so a
+    /// disruption budget would only keep the workload down.
+    async fn replace_stranded_pods(&self, volume: &Volume, notify: impl Fn(&str)) -> Result<()> {
+        let Some(claim) = volume.claim() else { return Ok(()) };
+        let pods = self.client.api::<Pod>();
+        let mut stranded = pods.list(&claim.namespace, &ListOptions::default()).await?;
+        stranded.retain(|pod| {
+            uses(pod, volume)
+                && node_of(pod).is_some_and(|node| volume.node() != Some(node))
+                && !pod.is_terminating()
+                && !eviction::is_finished(pod)
+        });
+        if stranded.is_empty() {
+            return Ok(());
+        }
+
+        // This fails if another control plane has moved the volume to these pods since the survey.
+        volume.patch(self.client, json!({})).await?;
+        for pod in stranded {
+            if pod.controller().is_some() {
+                pods.delete(&pod.key(), pod.uid()).await?;
+            } else {
+                notify(&format!("The pod {} is not on the node of {claim}: create it again.", pod.key()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The same for each attempt and each control plane, so that they share one work directory.
+fn choice_id(volume: &Volume) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    volume.uid().hash(&mut hasher);
+    hasher.finish() as u32
+}

@@ -1,0 +1,243 @@
+//! `wladm restore --volumes`: sends each volume to its claim's node, and points a moved PersistentVolume there.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{Client, Key, ListOptions, Object, PatchKind, Target};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use serde_json::{Value, json};
+
+use super::plan::{Home, VolumeArgs};
+use crate::backups::archive::Archive;
+use crate::suggestion::suggest;
+use crate::terminal::excerpt;
+use crate::volumes::backup::{Consistency, Entry, Outcome, describe, read_sections};
+use crate::volumes::demand::Demand;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
+use crate::volumes::model::Volume;
+use crate::volumes::transfer::wire::{CHUNK_BYTES, ChunkWriter};
+use crate::volumes::transfer::{Connection, MAX_TRANSFER_TIME, Request, Restored, Transfers, response};
+
+/// Restores the selected volumes, and prints a line for each. One that fails does not stop the others. Blocks.
+pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &VolumeArgs) -> Result<()> {
+    for claim in &args.claim {
+        let is_known = archive.volumes.iter().any(|entry| entry.volume().label() == *claim);
+        ensure!(is_known, "the archive has no claim {claim}: `wladm backup verify` lists its claims");
+    }
+    if let Some(name) = &args.to_node {
+        transfers.runtime.block_on(node(&transfers.client, name))?;
+    }
+    if archive.volumes.is_empty() {
+        println!("{}", describe(&[]));
+    }
+
+    let survey =
+        transfers.runtime.block_on(Survey::take(&transfers.host, &transfers.client, RESPONSE_TIMEOUT))?;
+    let mut failures = 0;
+    read_sections(&mut archive.volume_sections()?, &mut |index, data| {
+        let Some(entry) = archive.volumes.get(index).filter(|entry| args.selects(entry.volume())) else {
+            return;
+        };
+        let result = restore(&mut transfers, entry, data, args, &survey).unwrap_or_else(|error| {
+            failures += 1;
+            format!("NOT RESTORED: {error:#}")
+        });
+        suggest!("{}: {}", entry.volume().label(), process::terminal::escape_line(&result));
+    })?;
+    ensure!(failures == 0, "{failures} of the volumes could not be restored");
+    Ok(())
+}
+
+fn restore(
+    transfers: &mut Transfers,
+    entry: &Entry,
+    data: &mut dyn Read,
+    args: &VolumeArgs,
+    survey: &Survey,
+) -> Result<String> {
+    let skip = |why: &str| if args.claim.is_empty() { Ok(format!("skipped: {why}")) } else { bail!("{why}") };
+    match &entry.outcome {
+        Outcome::Saved(_) => {}
+        Outcome::Failed(why) => bail!("the backup did not save it: {why}"),
+        Outcome::Foreign => return skip("it is not a built-in local volume"),
+    }
+    let (client, runtime) = (transfers.client.clone(), transfers.runtime.clone());
+    let claim = runtime.block_on(current_claim(&client, entry.volume()))?;
+    let (volume, exists) = runtime.block_on(current_volume(&client, entry.volume(), &claim))?;
+    let current = volume.node().context("the claim's volume is no longer a built-in local one")?;
+    let node = args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
+    let needs_object = node != current || !exists;
+
+    // The archive is the last resort, so a copy on any disk comes first.
+    let verdict = survey.verdict(&volume);
+    let has_changed = exists && survey.volume(volume.name()).is_none_or(|seen| seen.uid() != volume.uid());
+    ensure!(
+        verdict != Verdict::Changing && !has_changed,
+        "it is being moved or created: run the command again"
+    );
+    let objection = survey.objection_to_restore(&volume);
+
+    let Some(delivery) = Delivery::offer(transfers, entry, &volume, node, args.overwrite)? else {
+        let why = format!("{node} has data for it, which --overwrite replaces");
+        ensure!(!needs_object, why);
+        return skip(&why);
+    };
+    if let Some(objection) = objection.as_ref().filter(|_| !args.overwrite) {
+        // Only now is it known that an earlier release's node has no data. It rejects an empty stream.
+        _ = delivery.exchange(&mut io::empty());
+        bail!("{objection}. To use the archive's data instead, add --claim {} --overwrite", volume.label());
+    }
+
+    let Restored { path, replaced } = delivery.exchange(data)?;
+    let mut result = format!("restored on {node}");
+    if needs_object {
+        args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
+        let recreated = runtime.block_on(recreate(&client, &volume, node, &path));
+        recreated.context("cannot move the PersistentVolume; run the command again with --overwrite")?;
+    }
+    if node != current || objection.is_some() {
+        let key = Key::new("", volume.name());
+        let choice = Volume::unverified(Some(node));
+        runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &choice))?;
+    }
+    if volume.is_sized() {
+        result += "; its next pod waits until the kubelet has copied it into an image of the claim's size";
+    }
+    if node != current {
+        result += &format!("; what {current} has stays on its disk");
+    }
+    result.extend(replaced.map(|path| format!("; the earlier data is in {}", path.display())));
+    Ok(result + &inconsistency(entry))
+}
+
+/// What to append to the report of a restored copy: a warning if it may be inconsistent.
+pub(crate) fn inconsistency(entry: &Entry) -> String {
+    match entry.consistency() {
+        Some(Consistency::MayBeInconsistent(why)) => {
+            format!("; WARNING: this copy may be inconsistent ({}), so check the data", excerpt(&why))
+        }
+        Some(Consistency::Consistent) | None => String::new(),
+    }
+}
+
+/// A node's agreement to take a volume's data.
+pub(crate) struct Delivery(Connection);
+
+impl Delivery {
+    /// Asks `node` to fill `volume` with the copy of `entry`. `None` if it keeps the data that it has. Blocks.
+    pub(crate) fn offer(
+        transfers: &mut Transfers,
+        entry: &Entry,
+        volume: &Volume,
+        node: &str,
+        overwrite: bool,
+    ) -> Result<Option<Self>> {
+        let stats = entry.copy().context("the backup did not save it")?.stats;
+        let claim = transfers.runtime.block_on(current_claim(&transfers.client, volume))?;
+        let demand = Demand { stats, size: volume.enforced_size(&claim) };
+
+        let request = Request::Restore { volume: volume.clone(), overwrite, demand };
+        let mut connection = transfers.request(node, &request, MAX_TRANSFER_TIME)?;
+        Ok(response::<bool>(&mut connection)?.then_some(Self(connection)))
+    }
+
+    /// Returns once the data is durable at the volume's path. Blocks.
+    pub(crate) fn send(self, data: &mut dyn Read) -> Result<()> {
+        self.exchange(data).map(drop)
+    }
+
+    fn exchange(mut self, data: &mut dyn Read) -> Result<Restored> {
+        let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(self.0.get_mut()));
+        io::copy(data, &mut chunks)?;
+        chunks.flush()?;
+        chunks.into_parts().0.finish()?;
+        response(&mut self.0)
+    }
+}
+
+/// The claim with the name of the saved volume's; null if there is none.
+pub(crate) async fn current_claim(client: &Client, saved: &Volume) -> Result<Value> {
+    let Some(key) = saved.claim() else { return Ok(Value::Null) };
+    let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
+    Ok(get(client, &target).await?.unwrap_or_default())
+}
+
+/// The volume that the saved one's claim has now, and whether the object exists: an interrupted move leaves none.
+async fn current_volume(client: &Client, saved: &Volume, claim: &Value) -> Result<(Volume, bool)> {
+    let mut name = saved.name().to_owned();
+    if saved.claim().is_some() {
+        let bound = claim["spec"]["volumeName"].as_str();
+        bound
+            .context("the claim is missing or unbound: create it, and let a pod use it once")?
+            .clone_into(&mut name);
+    }
+    let found = get(client, &Target::of::<PersistentVolume>().named(&name)).await?.map(Volume);
+    let exists = found.is_some();
+    let volume = found.or_else(|| (name == saved.name()).then(|| saved.clone()));
+    let volume = volume.with_context(|| format!("the claim's PersistentVolume {name} does not exist"))?;
+    // Any claim can name any volume; only the volume's side proves the binding.
+    ensure!(
+        volume.claim() == saved.claim(),
+        "the PersistentVolume {name} now belongs to another claim, or to none"
+    );
+    Ok((volume, exists))
+}
+
+async fn home(client: &Client, volume: &Volume, node: &str) -> Result<Home> {
+    if client.api::<Node>().get(&Key::new("", node)).await?.is_none() {
+        return Ok(Home::Gone);
+    }
+    let Some(claim) = volume.claim() else { return Ok(Home::Unused) };
+    let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
+    let options = ListOptions { fields, ..ListOptions::default() };
+    for json in client.list(&Target::of::<Pod>().in_namespace(&claim.namespace), &options).await?.items {
+        let pod: Value = client::decode(&json)?;
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        let is_claim = |one: &Value| {
+            one["persistentVolumeClaim"]["claimName"] == claim.name
+                || one["ephemeral"].is_object()
+                    && claim.name.strip_prefix(&format!("{name}-")) == one["name"].as_str()
+        };
+        if pod["spec"]["volumes"].as_array().is_some_and(|volumes| volumes.iter().any(is_claim)) {
+            return Ok(Home::UsedBy(name.to_owned()));
+        }
+    }
+    Ok(Home::Unused)
+}
+
+/// Replaces the PersistentVolume, as its path and node affinity are immutable. The claim is `Lost` in between, and
+/// binds again by the volume's name.
+async fn recreate(client: &Client, volume: &Volume, node_name: &str, path: &Path) -> Result<()> {
+    ensure!(path.is_absolute() && path.ends_with(volume.name()), "the agent reported an invalid path");
+    let new = api::decode::from_value(&volume.relocated(&node(client, node_name).await?, path).0)?;
+    let (volumes, key) = (client.api::<PersistentVolume>(), Key::new("", volume.name()));
+    if let Some(old) = volumes.get(&key).await? {
+        delete_object(client, old.name(), old.uid()).await?;
+    }
+    Ok(volumes.create(&new).await.map(drop)?)
+}
+
+/// Deletes a PersistentVolume despite its finalizers. Its data stays.
+pub(crate) async fn delete_object(client: &Client, name: &str, uid: &str) -> Result<()> {
+    let volumes = client.api::<PersistentVolume>();
+    let key = Key::new("", name);
+    // First, as no controller can add a finalizer back to an object that is being deleted.
+    volumes.delete(&key, uid).await?;
+    let patch = json!({"metadata": {"uid": uid, "finalizers": null}});
+    if let Err(error) = volumes.patch(&key, PatchKind::Merge, &patch).await {
+        ensure!(error.code() == Some(404), error);
+    }
+    Ok(())
+}
+
+async fn node(client: &Client, name: &str) -> Result<Node> {
+    client.api::<Node>().get(&Key::new("", name)).await?.with_context(|| format!("there is no node {name}"))
+}
+
+pub(crate) async fn get(client: &Client, target: &Target) -> Result<Option<Value>> {
+    match client.get(target).await {
+        Err(error) if error.code() == Some(404) => Ok(None),
+        json => Ok(Some(client::decode(&json?)?)),
+    }
+}

@@ -1,0 +1,78 @@
+//! A directory tree as a gzip stream of [`Record`]s.
+//!
+//! Unlike tar, it needs no file's size in advance, so files may change while they are read; and it has names but no
+//! paths, so no stream can write outside its directory.
+
+mod digest;
+mod pack;
+mod unpack;
+mod untar;
+mod xattr;
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+use k8s_openapi::ByteString;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use digest::Digest;
+pub(crate) use pack::{TIMESTAMP_LAG, pack};
+pub(crate) use unpack::unpack;
+pub(crate) use untar::untar;
+
+const MAX_DEPTH: usize = 256;
+/// The block size of sized volumes, and of most disks.
+pub(crate) const BLOCK_BYTES: u64 = 4096;
+
+/// What was read of a tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stats {
+    /// Inodes of any type, with the root.
+    pub files: u64,
+    pub bytes: u64,
+    /// The least that the files and directories occupy, in [`BLOCK_BYTES`].
+    #[serde(default)]
+    pub blocks: u64,
+    /// Files that were changed or removed between the start of the copy and the end of their own.
+    pub changed: u64,
+}
+
+/// A line of the stream.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Record {
+    /// Followed by a directory's entries or a regular file's extents, and for every type by `End`.
+    Inode(Inode),
+    /// Another name of the inode with this `link`.
+    HardLink { name: ByteString, link: usize },
+    /// Followed by `length` bytes. What no extent covers is a hole.
+    Extent { offset: u64, length: u64 },
+    /// `size` is that of a regular file.
+    End { size: u64 },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Inode {
+    name: ByteString,
+    /// The type and the permissions, as `st_mode`.
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    /// Seconds and nanoseconds.
+    mtime: (i64, i64),
+    device: u64,
+    /// A symbolic link's target.
+    target: ByteString,
+    /// A number for an inode with several names.
+    link: Option<usize>,
+    xattrs: Vec<(ByteString, ByteString)>,
+}
+
+/// A path to an open inode that no rename or symbolic link can redirect, and that is short at any depth.
+fn pinned(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+#[cfg(test)]
+mod tests;
