@@ -107,7 +107,7 @@ fn main() -> ExitCode {
     let is_about_other_cluster =
         matches!(command, Command::Lab(_) | Command::Federation(_) | Command::Migrate(_));
 
-    match locking::lock(&matches).and_then(|_lock| run(command)) {
+    match locking::lock(&command, &matches).and_then(|_lock| run(command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let message = process::terminal::escape(&format!("{error:#}"));

@@ -40,7 +40,7 @@ pub struct JoinArgs {
     token: String,
     /// Join as a control plane: also run an API server, a store member, the scheduler and the controller manager.
     #[arg(long)]
-    control_plane: bool,
+    pub(super) control_plane: bool,
     /// With --control-plane: run only a store member, as the third vote beside two control planes.
     #[arg(long, requires = "control_plane")]
     witness: bool,

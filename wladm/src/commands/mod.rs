@@ -13,6 +13,7 @@ pub mod fleet;
 pub mod init;
 pub mod join;
 pub mod kubeconfig;
+pub mod locking;
 pub mod migrate;
 mod model;
 pub mod node;

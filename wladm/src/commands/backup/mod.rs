@@ -41,7 +41,7 @@ pub struct BackupArgs {
     volumes: bool,
     /// Save this member's own data, also without a quorum or on a fenced host. It may lack the latest writes.
     #[arg(long, conflicts_with = "volumes")]
-    from_local_data: bool,
+    pub(super) from_local_data: bool,
     #[command(flatten)]
     timeout: Timeout,
     #[command(subcommand)]

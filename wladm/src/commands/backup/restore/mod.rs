@@ -56,7 +56,7 @@ pub struct RestoreArgs {
     yes: bool,
     /// Restore only the archive's local volumes, into the running cluster.
     #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store", "HostSettings"])]
-    volumes: bool,
+    pub(crate) volumes: bool,
     #[command(flatten)]
     selection: VolumeArgs,
     #[command(flatten)]
