@@ -25,7 +25,7 @@ mod help;
 pub(crate) mod host;
 pub(crate) mod journal;
 pub mod members;
-mod mounts;
+pub(crate) mod mounts;
 pub(crate) mod nat;
 pub(crate) mod pod_traces;
 mod scheduler;

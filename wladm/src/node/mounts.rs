@@ -6,6 +6,28 @@ use std::path::{Path, PathBuf};
 use crate::files::{self, below};
 
 const IN_MEMORY: [&str; 7] = ["tmpfs", "ramfs", "rootfs", "devtmpfs", "hugetlbfs", "proc", "sysfs"];
+/// FUSE serves local disks too, as with mergerfs or ntfs-3g, so only its known network clients count.
+const REMOTE: [&str; 13] = [
+    "9p",
+    "ceph",
+    "cifs",
+    "fuse.ceph-fuse",
+    "fuse.gcsfuse",
+    "fuse.glusterfs",
+    "fuse.juicefs",
+    "fuse.rclone",
+    "fuse.s3fs",
+    "fuse.sshfs",
+    "nfs",
+    "nfs4",
+    "smb3",
+];
+
+/// Whether the files at `path` are on another machine, and so outlast this host. Blocks.
+pub(crate) fn outlasts_host(path: &Path) -> bool {
+    let root = Path::new("/");
+    MountTable::read(root, path).holder(&resolve(root, path)).is_some_and(Mount::is_remote)
+}
 
 /// The mounts of a host. All paths are as the host sees them.
 pub(super) struct MountTable {
@@ -88,6 +110,10 @@ impl Mount {
         })
     }
 
+    pub(super) fn is_remote(&self) -> bool {
+        REMOTE.contains(&self.filesystem.as_str())
+    }
+
     pub(super) fn is_in_memory(&self) -> bool {
         IN_MEMORY.contains(&self.filesystem.as_str())
             || ["/dev/zram", "/dev/ram"].iter().any(|device| self.source.starts_with(device))
@@ -136,4 +162,23 @@ pub(super) fn resolve(root: &Path, path: &Path) -> PathBuf {
 
 fn has_option(options: &str, name: &str) -> bool {
     options.split(',').any(|option| option == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_fuse_disk_is_not_remote() {
+        for (filesystem, is_remote) in [
+            ("fuse.mergerfs", false),
+            ("fuseblk", false),
+            ("ext4", false),
+            ("fuse.sshfs", true),
+            ("cifs", true),
+        ] {
+            let mount = Mount::parse(&format!("36 35 0:9 / /mnt rw - {filesystem} source rw")).unwrap();
+            assert_eq!(mount.is_remote(), is_remote, "{filesystem}");
+        }
+    }
 }

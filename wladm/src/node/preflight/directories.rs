@@ -34,7 +34,6 @@ const DELETED: [&str; 9] = [
 ];
 const WITHOUT_UNIX_PERMISSIONS: [&str; 8] =
     ["vfat", "msdos", "exfat", "ntfs", "fuseblk", "cifs", "smb3", "vboxsf"];
-const REMOTE: [&str; 6] = ["nfs", "nfs4", "9p", "ceph", "fuse.sshfs", "fuse.glusterfs"];
 /// How the names end of the flags whose path a component reads.
 const INPUT_FLAGS: [&str; 9] = [
     "file",
@@ -416,7 +415,7 @@ impl<'a> Directory<'a> {
             Some("is on the system's own disk, as no other is mounted there".to_owned())
         } else if !is_system && !self.mounts.returns_at_boot(mount) {
             Some(format!("is on {}, which /etc/fstab does not mount at boot", mount.point.display()))
-        } else if self.purpose != Purpose::Backups && REMOTE.contains(&mount.filesystem.as_str()) {
+        } else if self.purpose != Purpose::Backups && mount.is_remote() {
             Some(format!("is on {}: no other host may use the same directory", mount.filesystem))
         } else {
             None

@@ -11,7 +11,6 @@ use flate2::write::GzEncoder;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use nix::sys::statfs::statfs;
 use serde::{Deserialize, Serialize};
 
 use super::index::Index;
@@ -20,13 +19,12 @@ use crate::backups::catalog;
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
 use crate::node::host::Host;
+use crate::node::mounts;
 
 pub(super) const FORMAT: Format = Format { name: "archive holdings", version: 1 };
 /// Compressed, so that a ConfigMap holds some 30,000 copies.
 const ENTRY: &str = "holdings.json.gz";
 const MAX_JSON_BYTES: u64 = 16 << 20;
-/// The magic numbers of NFS, CIFS, SMB2, CephFS and FUSE.
-const NETWORK_FILESYSTEMS: [u32; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -47,9 +45,7 @@ impl Holdings {
             archives.filter_map(|archive| Some((archive.name.to_string(), archive.index?))),
         );
 
-        let is_remote = !archives.is_empty()
-            && statfs(&catalog::directory(host))
-                .is_ok_and(|found| NETWORK_FILESYSTEMS.contains(&(found.filesystem_type().0 as u32)));
+        let is_remote = !archives.is_empty() && mounts::outlasts_host(&catalog::directory(host));
         Ok(Self { archives, is_remote, failure: None })
     }
 
