@@ -183,7 +183,7 @@ impl NodeAuthorizer {
 /// Whether the local provisioner made the volume on the node. Its kubelet reads it before it erases the directory.
 fn is_local_to(volume: &PersistentVolume, node: &str) -> bool {
     let annotations = volume.metadata.annotations.as_ref();
-    annotations.and_then(|all| all.get("local.windlass.dev/node")).is_some_and(|own| own == node)
+    annotations.and_then(|all| all.get(api::local_volume::NODE)).is_some_and(|own| own == node)
 }
 
 /// The volumes of claims, given by namespace and name. A claim may name any volume: it must name the claim in turn.

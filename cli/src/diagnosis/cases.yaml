@@ -170,7 +170,7 @@ cases:
   shows: ["[shop/data]", wladm volume recover n1]
   objects: [*lost, {id: PersistentVolume/v, metadata: {annotations: {local.windlass.dev/node: n1}}, spec: {local: {}, claimRef: {namespace: shop, name: data}}, status: {phase: Bound}}]
 - {name: another provisioner's volume, is: Broken VolumeAffinity, shows: [Free resources], objects: [*pinned, *bound, {id: PersistentVolume/v, spec: {local: {}}}, *node]}
-- {name: a volume on the move, is: Progressing Waiting, shows: [wladm volume list], objects: [{id: Pod/p, status: {conditions: [{type: PodScheduled, status: "False", message: 'persistentvolumeclaim "data" is moving to node "n2"'}]}}]}
+- {name: a volume on the move, is: Progressing Waiting, shows: [wladm volume list], objects: [{id: Pod/p, status: {conditions: [{type: PodScheduled, status: "False", message: 'persistentvolumeclaim "data" is moving to another node (VolumeMove)'}]}}]}
 - {name: an interrupted move, is: Broken VolumeLost, shows: [Do not delete], objects: [{id: PersistentVolumeClaim/data, metadata: {annotations: {volume.kubernetes.io/storage-provisioner: windlass.dev/local}}, status: {phase: Lost}}]}
 - {name: missing claim, is: Broken MissingClaim, objects: [{id: Pod/p, spec: *claimed}]}
 - name: missing class

@@ -1,5 +1,6 @@
 //! PersistentVolumeClaims that are not bound.
 
+use api::local_volume;
 use api::volume::{NO_PROVISIONER, SELECTED_NODE};
 use serde_json::Value;
 
@@ -20,7 +21,7 @@ pub(super) fn examine(facts: &Facts, claim: &Value) -> Finding {
             &format!("its volume {volume:?} is gone or bound to another claim"),
         )
         .remedy(match claim.annotation("volume.kubernetes.io/storage-provisioner") {
-            "windlass.dev/local" => {
+            local_volume::PROVISIONER => {
                 "Do not delete the claim: a move may be replacing the volume. Run `wladm volume list` as root on a control plane."
             }
             _ => "Restore the PersistentVolume, or delete the claim and create it again.",
@@ -65,7 +66,7 @@ pub(super) fn pod_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
 pub(super) fn lacks_local_data(facts: &Facts, pod: &Value, message: &str) -> bool {
     let is_named = |name: &str| match facts.get("PersistentVolumeClaim", pod.namespace(), name) {
         Fetched::Found(claim) => {
-            claim.annotation("volume.kubernetes.io/storage-provisioner") == "windlass.dev/local"
+            claim.annotation("volume.kubernetes.io/storage-provisioner") == local_volume::PROVISIONER
                 && claim.has("spec.volumeName")
                 && message.contains(claim.text("spec.volumeName"))
         }

@@ -1,13 +1,11 @@
 //! Claims whose data is on a node that is down or removed, if the built-in provisioner made their volumes.
 
+use api::local_volume::NODE;
 use serde_json::Value;
 
 use super::facts::{Facts, Fetched};
 use super::finding::{Cause, quote_names};
 use crate::lookup::Lookup;
-
-/// The annotation of a PersistentVolume that names the node with its data.
-pub(super) const NODE: &str = "local.windlass.dev/node";
 
 /// Returns a cause if the node is down, and has the data of any claim.
 pub(super) fn of_node(facts: &Facts, node: &Value) -> Option<Cause> {

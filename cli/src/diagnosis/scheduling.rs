@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use api::local_volume::{self, Hold};
 use api::pod::Side;
 use api::quantity::{Notation, Quantity};
 use serde_json::Value;
@@ -134,8 +135,8 @@ pub(super) fn causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     let message = condition.text("message");
     let message = message.split(" preemption:").next().unwrap_or(message);
     let message = message.trim_end_matches(" no new claims to deallocate,");
-    if message.contains("is moving to node") {
-        let cause = Cause::waiting(pod, "its volume is moving to another node").evidence(message);
+    if let Some(hold) = Hold::in_message(message) {
+        let cause = Cause::waiting(pod, &format!("its volume {hold}")).evidence(message);
         return vec![cause.remedy("If this lasts, run `wladm volume list` as root on a control plane.")];
     }
     // The claims were just read; the scheduler's message may be older.
@@ -215,7 +216,7 @@ fn unschedulable(facts: &Facts, pod: &Value, message: &str) -> Cause {
 fn built_in_volume(facts: &Facts, pod: &Value, name: &str) -> Option<Cause> {
     let claim = facts.get_if_allowed("PersistentVolumeClaim", pod.namespace(), name)?;
     let volume = facts.get_if_allowed("PersistentVolume", "", claim.text("spec.volumeName"))?;
-    let home = volume.annotation(lost_volume::NODE);
+    let home = volume.annotation(local_volume::NODE);
     if home.is_empty() || !volume.has("spec.local") || pod.controller()["kind"] == "DaemonSet" {
         return None;
     }

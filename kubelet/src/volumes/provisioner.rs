@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use api::local_volume::{NODE, ORDER_PREFIX};
 use client::{Client, Error, Key, Next, PatchKind};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -26,9 +27,6 @@ use crate::error::io_error;
 use crate::host::files::{ignoring, optional};
 use crate::host::selinux::Label;
 
-const PREFIX: &str = "local.windlass.dev/";
-/// The annotation of a PersistentVolume that names its node.
-const NODE: &str = "local.windlass.dev/node";
 /// The mode of a directory whose creation is not finished.
 const UNFINISHED: u32 = 0;
 /// The binder's `status.reason` of a volume whose claim was gone before it was bound.
@@ -107,7 +105,7 @@ fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
             ("delete-if-empty", _) => Order::DeleteIfEmpty,
             _ => return None,
         };
-        Some((key.strip_prefix(PREFIX)?, order))
+        Some((key.strip_prefix(ORDER_PREFIX)?, order))
     })
 }
 
@@ -166,7 +164,7 @@ impl Provisioner {
             return Ok(Next::Wait);
         };
         let respond = async |response: Option<String>| {
-            let annotations = json!({format!("{PREFIX}{name}"): response});
+            let annotations = json!({format!("{ORDER_PREFIX}{name}"): response});
             let metadata =
                 json!({"resourceVersion": node.metadata.resource_version, "annotations": annotations});
             nodes.patch(&self.node, PatchKind::Merge, &json!({"metadata": metadata})).await
@@ -472,7 +470,7 @@ mod tests {
         execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap();
         execute(Order::CreateSized(1 << 60), &parent, NAME, &users).unwrap_err();
         assert!(sized::has_image(&parent.join(NAME)));
-        let node = json!({"metadata": {"annotations": {format!("{PREFIX}{NAME}"): "delete-if-empty:2026-01-01T00:00:00Z"}}});
+        let node = json!({"metadata": {"annotations": {format!("{ORDER_PREFIX}{NAME}"): "delete-if-empty:2026-01-01T00:00:00Z"}}});
         let node = serde_json::from_value(node).unwrap();
         assert_eq!(Vec::from_iter(orders(&node)), [(NAME, Order::DeleteIfEmpty)]);
         execute(Order::DeleteIfEmpty, &parent, NAME, &users).unwrap();

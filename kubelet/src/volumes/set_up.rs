@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use api::local_volume::Hold;
 use client::Object;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -20,9 +21,6 @@ use super::{
 use crate::error::{Context, Result};
 use crate::spec;
 use crate::spec::downward::DownwardContext;
-
-/// Set on a PersistentVolume by `wladm volume move`, which then waits until it has no users.
-const MOVING_TO: &str = "local.windlass.dev/moving-to";
 
 impl VolumeManager {
     pub(super) async fn set_up_all(
@@ -110,9 +108,8 @@ impl VolumeManager {
         claims::check_mode(pod, name, &spec)?;
         if purpose == Purpose::Start {
             self.check_affinity(&volume)?;
-            let target = volume.metadata.annotations.as_ref().and_then(|all| all.get(MOVING_TO));
-            if let Some(node) = target.filter(|_| !self.users.is_user(pod.uid(), volume.name())) {
-                return Err(format!("volume {} is moving to node {node:?}", volume.name()).into());
+            if let Some(hold) = Hold::of(&volume).filter(|_| !self.users.is_user(pod.uid(), volume.name())) {
+                return Err(format!("volume {} {hold}", volume.name()).into());
             }
         }
         let path =

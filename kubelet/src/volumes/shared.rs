@@ -15,7 +15,7 @@ use crate::error::io_error;
 pub(super) fn mount_point(volume: &PersistentVolume) -> Option<PathBuf> {
     let provisioner = volume.metadata.annotations.as_ref()?.get("pv.kubernetes.io/provisioned-by")?;
     let path = Path::new(&volume.spec.as_ref()?.host_path.as_ref()?.path);
-    path.parent().filter(|_| provisioner == "windlass.dev/local").map(Path::to_owned)
+    path.parent().filter(|_| provisioner == api::local_volume::PROVISIONER).map(Path::to_owned)
 }
 
 /// Fails unless a filesystem is mounted at `path`. It stays mounted while the result is open. Blocks.

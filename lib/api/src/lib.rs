@@ -20,6 +20,7 @@ pub mod json;
 pub mod jsonpath;
 pub mod kubeconfig;
 pub mod limits;
+pub mod local_volume;
 pub mod node;
 pub mod openapi;
 pub mod patch;

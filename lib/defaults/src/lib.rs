@@ -30,6 +30,12 @@ pub mod path {
     pub const IMAGE_SUFFIX: &str = ".img";
     /// Marks a volume's directory that the kubelet has copied into an image, and not yet removed.
     pub const IMPORTED_PREFIX: &str = ".imported-";
+    /// Marks the file whose lock excludes other changes of a sized volume.
+    pub const LOCK_PREFIX: &str = ".lock-";
+    /// Marks an image that the kubelet is creating, and its temporary mount point.
+    pub const NEW_PREFIX: &str = ".new-";
+    /// Marks the file that exists while the kubelet expands an image.
+    pub const GROWING_PREFIX: &str = ".growing-";
 }
 
 /// The default of the kubelet's `--eviction-hard`: upstream's, and a threshold for PIDs.

@@ -104,7 +104,7 @@ pub(super) fn blocking_reason<'a>(
         let Some(spec) = &volume.spec else { return false };
         // The built-in provisioner's `hostPath` volumes are in a filesystem that all nodes share.
         let provisioner = pods::annotation(&***volume, "pv.kubernetes.io/provisioned-by");
-        if spec.host_path.is_some() && provisioner == Some("windlass.dev/local") {
+        if spec.host_path.is_some() && provisioner == Some(api::local_volume::PROVISIONER) {
             return false;
         }
         if spec.node_affinity.is_none() {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use api::local_volume::Hold;
 use api::quantity::Quantity;
 use api::volume;
 use client::{Key, Object};
@@ -14,8 +15,6 @@ use crate::cache::{Cluster, Reservation};
 use crate::framework::{ClusterEvent, CycleState, EventContext, Plugin, Status};
 use crate::node::{NodeInfo, PodInfo};
 
-/// Set on a PersistentVolume by `wladm volume move`, before it evicts the pods.
-const MOVING_TO: &str = "local.windlass.dev/moving-to";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 
 /// Claims of a pod that wait for their first consumer. Each is checked against every free volume on every node.
@@ -104,13 +103,8 @@ impl PodClaims {
             match (volume_name(&claim), delaying_class(&claim, cluster)) {
                 (Some(name), _) if is_bound(&claim) => {
                     let volume = cluster.volumes.volumes.get(&Key::new("", name));
-                    if let Some(node) =
-                        volume.as_ref().and_then(|one| one.metadata.annotations.as_ref()?.get(MOVING_TO))
-                    {
-                        return Err(format!(
-                            "persistentvolumeclaim {:?} is moving to node {node:?}",
-                            key.name
-                        ));
+                    if let Some(hold) = volume.as_deref().and_then(Hold::of) {
+                        return Err(format!("persistentvolumeclaim {:?} {hold}", key.name));
                     }
                     bound.push(volume);
                 }

@@ -40,7 +40,7 @@ async fn reconcile_class(
                     "labels": { MANAGED_BY: "wladm" },
                     "annotations": { IS_DEFAULT[0]: is_default.to_string() },
                 },
-                "provisioner": "windlass.dev/local",
+                "provisioner": api::local_volume::PROVISIONER,
                 "parameters": parameters,
                 "volumeBindingMode": "WaitForFirstConsumer",
                 "reclaimPolicy": "Delete",

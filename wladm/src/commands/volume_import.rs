@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use api::local_volume::PROVISIONER;
 use api::quantity::{Notation, Quantity};
 use clap::Args;
 use client::{Client, Key, ListOptions, Object, Target};
@@ -21,8 +22,8 @@ use crate::progress::{Progress, Timeout};
 use crate::volumes::import::Source;
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
-use crate::volumes::model::{IMPORTING, PROVISIONER, Volume};
-use crate::volumes::recover::restore;
+use crate::volumes::model::{IMPORTING, Volume};
+use crate::volumes::objects;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
@@ -104,7 +105,7 @@ impl ImportArgs {
     /// The claim's volume, which is yet to be created if it has no UID, and whether it has an empty directory.
     async fn target(&self, client: &Client, survey: &Survey, key: &Key) -> Result<(Volume, bool)> {
         let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-        let claim = restore::get(client, &target).await?.unwrap_or_default();
+        let claim = objects::get(client, &target).await?.unwrap_or_default();
         ensure!(claim["metadata"]["deletionTimestamp"].is_null(), "the claim {key} is being deleted");
 
         let Some(volume) = survey.volumes.iter().find(|volume| volume.claim().as_ref() == Some(key)) else {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::demand::Demand;
 use super::model::Volume;
-use super::recover::restore::current_claim;
+use super::objects::current_claim;
 use super::transfer::tree::{self, Digest, Stats};
 use super::transfer::wire::{CHUNK_BYTES, ChunkWriter};
 use super::transfer::{MAX_TRANSFER_TIME, Request, Transfers, response};

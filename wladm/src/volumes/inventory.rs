@@ -7,7 +7,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::journal::Journal;
 use super::model::Volume;
-use super::recover::restore;
+use super::objects;
 use super::workload::{Workload, controller_of, text, unready_predecessor};
 use crate::cluster::eviction;
 
@@ -87,7 +87,7 @@ pub(crate) async fn ensure_replaceable(client: &Client, pods: &[Pod]) -> Result<
 
     for pod in lasting {
         let Some(target) = controller_of(pod) else { continue };
-        let controller = restore::get(client, &target).await?.unwrap_or_default();
+        let controller = objects::get(client, &target).await?.unwrap_or_default();
         let key = pod.key();
         ensure!(
             controller["kind"] != "DaemonSet",
@@ -106,7 +106,7 @@ pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> 
     let is_replica = |pod: &Pod| pod.controller().is_some_and(|owner| owner.kind == "StatefulSet");
     for pod in pods.iter().filter(|pod| is_replica(pod) && eviction::is_healthy(pod)) {
         let Some(target) = controller_of(pod) else { continue };
-        let set = restore::get(client, &target).await?.unwrap_or_default();
+        let set = objects::get(client, &target).await?.unwrap_or_default();
         let namespace = pod.namespace();
         let others = client.api::<Pod>().list(namespace, &ListOptions::default()).await?;
 
@@ -123,7 +123,7 @@ pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> 
 
 /// Whether the volume's claim is deleted already, or will be with a pod of its node.
 pub(crate) async fn loses_claim(client: &Client, volume: &Volume) -> Result<bool> {
-    let claim = restore::current_claim(client, volume).await?;
+    let claim = objects::current_claim(client, volume).await?;
     let metadata = &claim["metadata"];
     if let Some([owner]) = metadata["ownerReferences"].as_array().map(Vec::as_slice)
         && owner["kind"] == "Pod"
@@ -147,17 +147,7 @@ pub(crate) async fn is_transient(client: &Client, volume: &Volume) -> Result<boo
 pub(crate) async fn unfinished_move(client: &Client, node: Option<&str>) -> Result<Option<String>> {
     let journal = Journal::load(client).await?;
     let journal = journal.filter(|one| node.is_none_or(|node| one.source == node || one.target == node));
-    Ok(journal.map(|Journal { id, directory, coordinator, source, target, volumes, phase, backup_deadline, .. }| {
-        if volumes.is_empty() {
-            return format!("{coordinator} is choosing another node for workloads of {source}");
-        }
-        let names = crate::text::comma_separated(volumes.iter().map(Volume::label));
-        if backup_deadline.is_some() {
-            return format!("{coordinator} is stopping the pods of {names} on {source} for a backup");
-        }
-        let work = directory.join(format!(".move-{id}-*"));
-        format!("{coordinator} is moving {names} from {source} to {target} (phase {phase:?}; both may have a copy in {})", work.display())
-    }))
+    Ok(journal.map(|journal| journal.to_string()))
 }
 
 /// Whether the volume's data is on the node's disk, whoever provisioned it.

@@ -1,6 +1,7 @@
 //! The record of the cluster's one move in progress, in a ConfigMap. Each change is conditional on the version that was
 //! read, so a move is either committed or aborted, whoever tries which.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -10,12 +11,13 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use serde::{Deserialize, Serialize};
 
-use super::model::Volume;
+use super::location::{MOVE_JOURNAL, WORK_PREFIX};
+use super::model::{self, Volume};
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
 use crate::node::host::Host;
 
-pub(super) const NAME: &str = crate::volumes::location::MOVE_JOURNAL;
+pub(super) const NAME: &str = MOVE_JOURNAL;
 const ENTRY: &str = "move.json";
 const FORMAT: Format = Format { name: "volume move", version: 1 };
 
@@ -49,6 +51,37 @@ pub(crate) enum Phase {
     Switched,
 }
 
+/// What a journal stands for. Each is stored as a move, so that an agent of any release can end it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Stand-in pods are trying other nodes.
+    Rehearsal,
+    /// A backup has stopped the volumes' pods, which resume by the deadline.
+    BackupStop { deadline: Timestamp },
+    /// The volumes are moving, or a repair is replacing their PersistentVolumes.
+    Move,
+}
+
+impl fmt::Display for Journal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { coordinator, source, target, phase, .. } = self;
+        let names = model::names(&self.volumes);
+        match self.purpose() {
+            Purpose::Rehearsal => {
+                write!(formatter, "{coordinator} is choosing another node for workloads of {source}")
+            }
+            Purpose::BackupStop { .. } => {
+                write!(formatter, "{coordinator} is stopping the pods of {names} on {source} for a backup")
+            }
+            Purpose::Move => write!(
+                formatter,
+                "{coordinator} is moving {names} from {source} to {target} (phase {phase:?}; both may have a copy in {})",
+                self.work_directories().display()
+            ),
+        }
+    }
+}
+
 impl Journal {
     /// A move of nothing from `node` to itself, which this host coordinates.
     pub(super) fn empty(host: &Host, node: &str) -> Self {
@@ -65,8 +98,17 @@ impl Journal {
         }
     }
 
-    pub(super) fn is_backup(&self) -> bool {
-        self.backup_deadline.is_some()
+    pub(super) fn purpose(&self) -> Purpose {
+        match self.backup_deadline {
+            Some(deadline) => Purpose::BackupStop { deadline },
+            None if self.volumes.is_empty() => Purpose::Rehearsal,
+            None => Purpose::Move,
+        }
+    }
+
+    /// A shell pattern for the directories in which the nodes keep this move's copies.
+    pub(super) fn work_directories(&self) -> PathBuf {
+        self.directory.join(format!("{WORK_PREFIX}{}-*", self.id))
     }
 
     pub(super) async fn load(client: &Client) -> Result<Option<Self>> {

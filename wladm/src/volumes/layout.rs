@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use defaults::path::{IMAGE_SUFFIX, IMPORTED_PREFIX, KUBELET_ROOT};
+use defaults::path::{GROWING_PREFIX, IMAGE_SUFFIX, IMPORTED_PREFIX, KUBELET_ROOT, LOCK_PREFIX, NEW_PREFIX};
 use jiff::Timestamp;
 
 use super::demand::Demand;
@@ -162,7 +162,7 @@ impl<'a> Destination<'a> {
 
     /// Keeps the kubelet from importing, mounting or growing a sized volume while the file is open.
     pub(crate) fn lock(&self) -> Result<File> {
-        let file = File::create(self.sibling(".lock-"))?;
+        let file = File::create(self.sibling(LOCK_PREFIX))?;
         file.lock()?;
         Ok(file)
     }
@@ -178,7 +178,7 @@ impl<'a> Destination<'a> {
     /// Moves the present directory, image and the kubelet's unfinished work into a new directory, which it returns.
     fn set_aside(&self) -> Result<Option<PathBuf>> {
         let unfinished =
-            [self.sibling(IMPORTED_PREFIX), image(&self.sibling(".new-")), self.sibling(".growing-")];
+            [self.sibling(IMPORTED_PREFIX), image(&self.sibling(NEW_PREFIX)), self.sibling(GROWING_PREFIX)];
         let (image, aside) = (image(&self.path), self.path.with_file_name(aside_name()));
         if self.volume.is_sized()
             && self.path.try_exists()?

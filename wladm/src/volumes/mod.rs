@@ -9,6 +9,7 @@ pub(crate) mod inventory;
 pub(crate) mod location;
 pub(crate) mod model;
 pub(crate) mod moves;
+pub(crate) mod objects;
 pub(crate) mod recover;
 pub(crate) mod transfer;
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
+use api::local_volume::{FINALIZER, HELD_FOR, Hold, MOVING_TO, NODE, PROVISIONER};
 use api::quantity::Quantity;
 use client::{Client, Key, ListOptions, Object, PatchKind, Target};
 use jiff::Timestamp;
@@ -10,8 +11,6 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The annotation for which the scheduler and the kubelet make new pods of a volume wait.
-pub(crate) const MOVING_TO: &str = "local.windlass.dev/moving-to";
 /// The label of a volume that has yet to be compared with the disks. The control planes' agents watch for it.
 pub(crate) const UNVERIFIED: &str = "local.windlass.dev/unverified";
 /// The annotation of a volume whose reclaim policy a restore has changed from `Delete` to `Retain`.
@@ -25,9 +24,6 @@ pub(crate) const RECOVERED_FROM: &str = "local.windlass.dev/recovered-from";
 const RECOVERED_TO: &str = "local.windlass.dev/recovered-to";
 /// The annotation of a volume that `wladm volume import` has created, and not filled yet.
 pub(crate) const IMPORTING: &str = "local.windlass.dev/importing";
-const FINALIZER: &str = "windlass.dev/local-volume";
-pub(crate) const PROVISIONER: &str = "windlass.dev/local";
-const NODE: &str = "local.windlass.dev/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// How many volumes a message names.
 const MAX_NAMES: usize = 10;
@@ -66,6 +62,16 @@ impl Volume {
         patch["metadata"]["uid"] = self.uid().into();
         let key = Key::new("", self.name());
         Ok(Self(json!(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &patch).await?)))
+    }
+
+    /// The patch that makes new pods wait until they may start on `node`.
+    pub(crate) fn held(hold: Hold, node: &str) -> Value {
+        json!({"metadata": {"annotations": {MOVING_TO: node, HELD_FOR: hold.reason()}}})
+    }
+
+    /// The patch that lets new pods start.
+    pub(crate) fn unheld() -> Value {
+        json!({"metadata": {"annotations": {MOVING_TO: null, HELD_FOR: null}}})
     }
 
     /// The patch that has a volume compared with the disks, with the node that the user has `chosen`, if any.
@@ -208,6 +214,7 @@ impl Volume {
         new["metadata"]["annotations"][NODE] = node.name().into();
         if let Some(annotations) = new["metadata"]["annotations"].as_object_mut() {
             annotations.remove(MOVING_TO);
+            annotations.remove(HELD_FOR);
         }
         new["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
         new["spec"]["local"]["path"] = path.to_string_lossy().into();

@@ -25,6 +25,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use defaults::path::{GROWING_PREFIX, IMAGE_SUFFIX, IMPORTED_PREFIX, LOCK_PREFIX, NEW_PREFIX};
 use process::error_chain;
 use tracing::warn;
 
@@ -40,9 +41,6 @@ pub(super) use space::{DiskThreshold, Space};
 
 /// The `local.fsType` by which the provisioner marks the PersistentVolume of an image.
 pub(super) const FS_TYPE: &str = "ext4";
-const IMAGE_SUFFIX: &str = defaults::path::IMAGE_SUFFIX;
-const IMPORTED_PREFIX: &str = defaults::path::IMPORTED_PREFIX;
-const LOCK_PREFIX: &str = ".lock-";
 /// Distinguishes the mount point of a lost image from a restored directory.
 const MOUNT_POINT_MODE: u32 = 0;
 
@@ -307,7 +305,7 @@ impl SizedVolume<'_> {
 
     /// The image that is being built, and its mount point.
     fn staging(&self) -> (PathBuf, PathBuf) {
-        (sibling(self.path, ".new-", IMAGE_SUFFIX), sibling(self.path, ".new-", ""))
+        (sibling(self.path, NEW_PREFIX, IMAGE_SUFFIX), sibling(self.path, NEW_PREFIX, ""))
     }
 
     fn imported(&self) -> PathBuf {
@@ -315,7 +313,7 @@ impl SizedVolume<'_> {
     }
 
     fn growing(&self) -> PathBuf {
-        sibling(self.path, ".growing-", "")
+        sibling(self.path, GROWING_PREFIX, "")
     }
 }
 

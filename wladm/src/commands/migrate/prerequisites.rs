@@ -1,11 +1,11 @@
 //! The objects that the manifests take for granted: namespaces, k3s's StorageClass, and k3s's own kinds.
 
 use api::json::JsonExt;
+use api::local_volume::PROVISIONER;
 use serde_json::{Map, Value, json};
 
 use super::inventory::{Inventory, Metadata};
 use super::report::Report;
-use crate::volumes::model::PROVISIONER;
 
 const LOCAL_PATH: &str = "rancher.io/local-path";
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

@@ -253,7 +253,7 @@ async fn read_api(host: &Host) -> Result<ClusterView> {
         view.nodes.entry(claim.node).and_modify(|node| node.is_unproved = !claim.unproved.is_empty());
     }
     for volume in client.api::<PersistentVolume>().list("", &ListOptions::default()).await? {
-        let name = volume.metadata.annotations.unwrap_or_default().remove("local.windlass.dev/node");
+        let name = volume.metadata.annotations.unwrap_or_default().remove(api::local_volume::NODE);
         view.nodes.entry(name.unwrap_or_default()).and_modify(|node| node.has_volumes = true);
     }
     let applied = record::read_secret(&client, labels::APPLIED).await?;

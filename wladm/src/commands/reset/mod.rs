@@ -397,7 +397,7 @@ fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
 
 fn is_sized_volume(mount: &Path) -> bool {
     let name = mount.file_name().unwrap_or_default().to_string_lossy();
-    name.trim_start_matches(".new-").starts_with("pvc-")
+    name.trim_start_matches(defaults::path::NEW_PREFIX).starts_with("pvc-")
         && mount.with_added_extension(&IMAGE_SUFFIX[1..]).is_file()
 }
 

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::local_volume::Hold;
 use client::{Client, Key, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
-use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
@@ -18,8 +18,8 @@ use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim, pods_on};
-use crate::volumes::journal::{Journal, Phase};
-use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::journal::{Journal, Phase, Purpose};
+use crate::volumes::model::Volume;
 use crate::volumes::moves::live::pods_to_stop;
 use crate::volumes::moves::mover;
 use crate::volumes::transfer::Transfers;
@@ -117,8 +117,7 @@ impl BackupStop {
         // An agent may have ended the stop meanwhile.
         journal.save(client).await?;
         for volume in volumes {
-            // The scheduler and the kubelet quote this as the node that a pod's volume is moving to.
-            mark(client, volume, Some(&format!("{node}, where a backup is copying it"))).await?;
+            volume.patch(client, Volume::held(Hold::Backup, node)).await?;
         }
 
         self.awaited = list().await?.into_iter().filter(eviction::is_healthy).collect();
@@ -136,7 +135,8 @@ impl BackupStop {
 
 /// Ends the stop of a backup that has died, or has outlasted its deadline.
 pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Journal) -> Result<()> {
-    let is_late = journal.backup_deadline.is_some_and(|deadline| deadline < Timestamp::now());
+    let is_late =
+        matches!(journal.purpose(), Purpose::BackupStop { deadline } if deadline < Timestamp::now());
     let lock = mover::lock();
 
     // A backup that has ended since the journal was read has deleted it, so `abort` then fails before it changes anything.
@@ -152,7 +152,9 @@ pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Jour
 async fn acquire(host: &Host, client: &Client) -> Result<File> {
     loop {
         match Journal::load(client).await? {
-            Some(journal) if journal.is_backup() => _ = end_if_abandoned(host, client, journal).await,
+            Some(journal) if matches!(journal.purpose(), Purpose::BackupStop { .. }) => {
+                _ = end_if_abandoned(host, client, journal).await
+            }
             Some(journal) => bail!("{} is moving a volume, or draining a node", journal.coordinator),
             None => {
                 if let Ok(lock) = mover::lock() {
@@ -174,7 +176,7 @@ async fn release(client: &Client, own: &Journal) -> Result<Option<Journal>> {
     // A mark may have arrived after an agent ended the stop.
     for volume in own.volumes.iter().filter(|volume| others.iter().all(|other| other.name() != volume.name()))
     {
-        mark(client, volume, None).await?;
+        unhold(client, volume).await?;
     }
     Ok(None)
 }
@@ -185,20 +187,17 @@ async fn abort(client: &Client, mut journal: Journal) -> Result<Journal> {
     journal.save(client).await?;
 
     for volume in &journal.volumes {
-        mark(client, volume, None).await?;
+        unhold(client, volume).await?;
     }
     Ok(journal)
 }
 
-/// Sets or removes the annotation that makes new pods wait. A volume that is gone or replaced has none to remove.
-async fn mark(client: &Client, volume: &Volume, text: Option<&str>) -> Result<()> {
-    let Err(error) = volume.patch(client, json!({"metadata": {"annotations": {MOVING_TO: text}}})).await
-    else {
-        return Ok(());
-    };
+/// Lets new pods start. A volume that is gone or replaced has no hold to remove.
+async fn unhold(client: &Client, volume: &Volume) -> Result<()> {
+    let Err(error) = volume.patch(client, Volume::unheld()).await else { return Ok(()) };
 
     let is_present = Volume::list_all(client).await?.iter().any(|present| present.uid() == volume.uid());
-    if is_present || text.is_some() { Err(error) } else { Ok(()) }
+    if is_present { Err(error) } else { Ok(()) }
 }
 
 /// Fails if the eviction of `pods` would delete a claim, or leave them without replacements.
@@ -264,6 +263,8 @@ async fn ensure_replaced(client: &Client, journal: &Journal, stopped: &[Pod]) ->
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -118,7 +118,7 @@ pub(super) fn annotation<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
 /// The volumes that the node's kubelet is creating, expanding or deleting.
 pub(super) fn ordered_volumes(node: &Node) -> impl Iterator<Item = &str> {
     let keys = node.metadata.annotations.iter().flat_map(BTreeMap::keys);
-    keys.filter_map(|key| key.strip_prefix("local.windlass.dev/"))
+    keys.filter_map(|key| key.strip_prefix(api::local_volume::ORDER_PREFIX))
 }
 
 fn copies(directory: &Path) -> Result<BTreeMap<String, Holding>> {

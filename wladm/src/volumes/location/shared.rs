@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use api::local_volume::PROVISIONER;
 use client::{Client, ListOptions};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -13,7 +14,7 @@ use super::{Finding, Impact, RESPONSE_TIMEOUT, Survey, is_volume_name};
 use crate::backups::blocking::detached;
 use crate::files;
 use crate::health::Failure;
-use crate::volumes::model::{PROVISIONER, Volume};
+use crate::volumes::model::Volume;
 
 pub(crate) async fn findings(client: &Client, survey: &Survey) -> Result<Vec<Finding>> {
     let classes = client.api::<StorageClass>().list("", &ListOptions::default()).await?;

@@ -16,7 +16,7 @@ use crate::cluster::NAMESPACE;
 use crate::progress::Timeout;
 use crate::task::{HostWatch, spawn_restarting};
 use crate::volumes::backup::stop;
-use crate::volumes::journal::{self, Journal};
+use crate::volumes::journal::{self, Journal, Purpose};
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
 use crate::volumes::model::UNVERIFIED;
 use crate::volumes::recover::repair::{self, Repairer};
@@ -65,7 +65,7 @@ async fn watch(client: Client, current: HostWatch) -> Result<()> {
     while events.next().await.transpose()?.is_some() {
         while let Some(journal) = Journal::load(&client).await? {
             let host = current.borrow().clone();
-            if journal.is_backup() {
+            if matches!(journal.purpose(), Purpose::BackupStop { .. }) {
                 // This needs no port, which the next backup may hold.
                 stop::end_if_abandoned(&host, &client, journal).await?;
             } else if !mover::is_attended(&host, &client, &journal).await?

@@ -2,13 +2,14 @@
 //! the stored journal, and finish or undo the move.
 
 use anyhow::{Context, Result, ensure};
+use api::local_volume::MOVING_TO;
 use client::Object;
 use k8s_openapi::api::core::v1::Node;
 
 use super::rsync::Pass;
 use super::steps::Step;
 use crate::volumes::journal::{Journal, Phase};
-use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::model::Volume;
 
 /// The API and the agents. A call that fails may have taken effect, or may still do so.
 pub(super) trait Cluster {
@@ -19,8 +20,8 @@ pub(super) trait Cluster {
     async fn volume(&self, name: &str) -> Result<Option<Volume>>;
     /// Sets or removes the annotation that makes new pods of the volume wait.
     async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()>;
-    async fn delete_volume(&self, volume: &Volume) -> Result<()>;
-    async fn create_volume(&self, volume: &Volume) -> Result<()>;
+    /// Deletes `present` despite its finalizers, and then creates `new`.
+    async fn replace_volume(&self, present: Option<&Volume>, new: &Volume) -> Result<()>;
     /// Evicts the volumes' pods from the source, and waits until they are gone.
     async fn stop_pods(&self, journal: &Journal) -> Result<()>;
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()>;
@@ -81,7 +82,7 @@ pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Re
 /// Deletes the copies that [`publish`] did not choose, and ends the move. If the chosen node has left the cluster they
 /// stay, and the result says so.
 pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Result<Option<String>> {
-    let Journal { source, target, id, .. } = journal;
+    let Journal { source, target, .. } = journal;
     let (chosen, other) = match journal.phase {
         Phase::Aborted => (source, target),
         Phase::Switched => (target, source),
@@ -97,7 +98,7 @@ pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Resul
     Ok(is_lost.then(|| {
         format!(
             "{chosen} was removed with its volumes. {other} keeps a copy, which may be old or incomplete, in {}",
-            journal.directory.join(format!(".move-{id}-*")).display()
+            journal.work_directories().display()
         )
     }))
 }
@@ -128,7 +129,8 @@ async fn confirm(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
 /// Recreates the PersistentVolumes on `node`, since their path and node affinity are immutable. They stay marked.
 async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &Node) -> Result<()> {
     for index in 0..journal.volumes.len() {
-        if let Some(present) = cluster.volume(journal.volumes[index].name()).await? {
+        let present = cluster.volume(journal.volumes[index].name()).await?;
+        if let Some(present) = &present {
             match present.node().unwrap_or_default() {
                 name if name == node.name() && !present.is_terminating() => continue,
                 name if name == journal.source => journal.volumes[index] = present.clone(),
@@ -140,12 +142,11 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
             }
             // This fails if the outcome has been stored since, and keeps a late request from storing it.
             cluster.save(journal).await?;
-            cluster.delete_volume(&present).await?;
         }
         let old = &journal.volumes[index];
         let mut new = old.relocated(node, &journal.path(node.name(), old));
         new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();
-        cluster.create_volume(&new).await?;
+        cluster.replace_volume(present.as_ref(), &new).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use defaults::path::IMPORTED_PREFIX;
+use defaults::path::{GROWING_PREFIX, IMPORTED_PREFIX, LOCK_PREFIX};
 use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use tracing::warn;
 
@@ -129,7 +129,7 @@ impl<'a> NodeDisk<'a> {
         result?;
 
         if step == Step::Discard && !self.exists(Place::Live)? {
-            files::remove(&self.layout.sibling(".lock-"))?;
+            files::remove(&self.layout.sibling(LOCK_PREFIX))?;
         }
         if lock.is_some()
             && installs
@@ -167,7 +167,7 @@ impl<'a> NodeDisk<'a> {
     fn ensure_whole(&self) -> Result<()> {
         let path = &self.layout.path;
         let is_changing =
-            [IMPORTED_PREFIX, ".growing-"].iter().any(|prefix| self.layout.sibling(prefix).exists());
+            [IMPORTED_PREFIX, GROWING_PREFIX].iter().any(|prefix| self.layout.sibling(prefix).exists());
         ensure!(
             !is_changing && image(path).exists() == self.is_sized,
             "its image is missing, or is being restored or expanded: start a new pod on the volume first"

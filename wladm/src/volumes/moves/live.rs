@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::{Client, Key, PatchKind, Target};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use serde_json::json;
+use api::local_volume::Hold;
+use client::{Client, Key};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::Mutex;
 
 use super::coordinator::Cluster;
@@ -19,9 +19,9 @@ use crate::cluster::eviction::{self, GracePeriod};
 use crate::progress::{Progress, Timeout};
 use crate::volumes::inventory::{Inventory, ensure_predecessors_ready, ensure_replaceable, pods_on};
 use crate::volumes::journal::Journal;
-use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::model::Volume;
+use crate::volumes::objects;
 use crate::volumes::placement::{self, Trials};
-use crate::volumes::recover::restore;
 use crate::volumes::transfer::Transfers;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -84,25 +84,16 @@ impl Cluster for Live {
     }
 
     async fn volume(&self, name: &str) -> Result<Option<Volume>> {
-        Ok(restore::get(&self.client, &Target::of::<PersistentVolume>().named(name)).await?.map(Volume))
+        objects::volume(&self.client, name).await
     }
 
     async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()> {
-        let patch = json!({"metadata": {"uid": volume.uid(), "annotations": {MOVING_TO: target}}});
-        self.client
-            .api::<PersistentVolume>()
-            .patch(&Key::new("", volume.name()), PatchKind::Merge, &patch)
-            .await?;
-        Ok(())
+        let patch = target.map_or_else(Volume::unheld, |target| Volume::held(Hold::Move, target));
+        volume.patch(&self.client, patch).await.map(drop)
     }
 
-    async fn delete_volume(&self, volume: &Volume) -> Result<()> {
-        restore::delete_object(&self.client, volume.name(), volume.uid()).await
-    }
-
-    async fn create_volume(&self, volume: &Volume) -> Result<()> {
-        self.client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.0)?).await?;
-        Ok(())
+    async fn replace_volume(&self, present: Option<&Volume>, new: &Volume) -> Result<()> {
+        objects::replace(&self.client, present, new).await
     }
 
     async fn stop_pods(&self, journal: &Journal) -> Result<()> {

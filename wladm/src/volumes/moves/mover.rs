@@ -19,8 +19,8 @@ use crate::text::comma_separated;
 use crate::volumes::inventory::{Inventory, is_transient, pods_on, unfinished_move, uses_any};
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::model::Volume;
+use crate::volumes::objects;
 use crate::volumes::placement::{self, Rehearsal, Trials};
-use crate::volumes::recover::restore;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 use crate::volumes::workload::{controller_of, owner, still_wanted};
 
@@ -92,7 +92,7 @@ pub(crate) async fn ensure_replaced(
         let mut new = client.api::<Pod>().list(namespace, &ListOptions::default()).await?;
         new.retain(|pod| owner(pod) == *uid && uses_any(pod, volumes) && !eviction::is_finished(pod));
         let wanted = match controller_of(old[0]) {
-            Some(controller) => restore::get(client, &controller)
+            Some(controller) => objects::get(client, &controller)
                 .await?
                 .filter(|controller| controller["metadata"]["uid"].as_str() == *uid)
                 .map_or(0, |controller| still_wanted(&controller, old)),
@@ -148,12 +148,9 @@ impl Mover {
             _lock: lock,
         };
         if let Some(mut journal) = Journal::load(client).await? {
-            let Journal { coordinator, source, target, .. } = &journal;
-            let activity = if journal.is_backup() { "backing up" } else { "moving" };
-            ensure!(
-                !is_attended(host, client, &journal).await?,
-                "{coordinator} is {activity} a volume: wait for it"
-            );
+            let Journal { source, target, .. } = &journal;
+
+            ensure!(!is_attended(host, client, &journal).await?, "{journal}: wait for that");
             mover.live.show(&format!("Ending an interrupted move from {source} to {target}")).await;
             journal.coordinator.clone_from(&host.machine.name);
             journal.save(client).await?;

@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 use super::repair::Repairer;
-use super::restore;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::location::record::Claim;
@@ -15,6 +14,7 @@ use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Silence, Survey};
 use crate::volumes::model::{REPRIEVED, Volume};
 use crate::volumes::moves::steps::Step;
+use crate::volumes::objects;
 
 /// The capacity of a directory whose claim is unknown. It is not enforced.
 const DEFAULT_SIZE: &str = "1Gi";
@@ -139,7 +139,7 @@ impl Adoption {
             return Ok(json!({}));
         };
         let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-        let claim = restore::get(client, &target).await?.unwrap_or_default();
+        let claim = objects::get(client, &target).await?.unwrap_or_default();
         let wanted = &claim["spec"];
         ensure!(
             wanted["volumeName"].as_str().is_none_or(|bound| bound.is_empty() || bound == self.volume),

@@ -23,7 +23,7 @@ use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::backup::Entry;
 use crate::volumes::inventory::{Inventory, is_transient, node_of, pods_on, unfinished_move, uses, uses_any};
-use crate::volumes::journal::Journal;
+use crate::volumes::journal::{Journal, Purpose};
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::{UNVERIFIED, Volume};
 use crate::volumes::moves::mover::{Mover, ensure_replaced};
@@ -108,7 +108,10 @@ impl<'a> Failover<'a> {
         timeout: Timeout,
     ) -> Result<Self> {
         let (repairer, transfers) = runtime.block_on(async {
-            if Journal::load(client).await?.is_some_and(|journal| !journal.is_backup()) {
+            if Journal::load(client)
+                .await?
+                .is_some_and(|journal| !matches!(journal.purpose(), Purpose::BackupStop { .. }))
+            {
                 drop(Mover::open(host, client, timeout).await?);
             }
             await_journal(client, timeout).await?;

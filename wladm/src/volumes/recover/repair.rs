@@ -6,11 +6,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, Key, ListOptions, Object, Target};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use client::{Client, Key, ListOptions, Object};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
-use super::restore;
 use crate::cluster::eviction;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
@@ -22,6 +21,7 @@ use crate::volumes::model::{RECOVERED_FROM, REPRIEVED, UNVERIFIED, Volume};
 use crate::volumes::moves::mover;
 use crate::volumes::moves::protocol::{Ends, Operation, Request, call};
 use crate::volumes::moves::steps::Step;
+use crate::volumes::objects;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 /// A volume is followed in one round, and settled in the next.
@@ -146,7 +146,6 @@ impl<'a> Repairer<'a> {
     pub(super) async fn relocate(&self, volume: &Volume, node: &str) -> Result<()> {
         let directory = self.host.volume_directory();
         let new = volume.relocated(&self.node(node).await?, &directory.join(volume.name()));
-        let new: PersistentVolume = api::decode::from_value(&new.0)?;
 
         // As a committed move without work directories, the replacement excludes other moves and survives a crash.
         let mut journal = Journal {
@@ -162,12 +161,10 @@ impl<'a> Repairer<'a> {
         };
         journal.save(self.client).await.context("another move may be running: see `wladm volume list`")?;
 
-        let present =
-            restore::get(self.client, &Target::of::<PersistentVolume>().named(volume.name())).await?;
-        let is_same = present.is_some_and(|present| Volume(present).uid() == volume.uid());
+        let present = objects::volume(self.client, volume.name()).await?;
+        let is_same = present.is_some_and(|present| present.uid() == volume.uid());
         if is_same {
-            restore::delete_object(self.client, volume.name(), volume.uid()).await?;
-            self.client.api().create(&new).await?;
+            objects::replace(self.client, Some(volume), &new).await?;
         }
         journal.delete(self.client).await?;
         ensure!(is_same, "the PersistentVolume was replaced meanwhile");

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, Object, PatchKind, Target};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use serde_json::Value;
 
 use super::plan::{Home, VolumeArgs};
 use crate::backups::archive::Archive;
@@ -16,6 +16,7 @@ use crate::volumes::backup::{Consistency, Entry, Outcome, describe, read_section
 use crate::volumes::demand::Demand;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::Volume;
+use crate::volumes::objects::{self, current_claim};
 use crate::volumes::transfer::wire::{CHUNK_BYTES, ChunkWriter};
 use crate::volumes::transfer::{Connection, MAX_TRANSFER_TIME, Request, Restored, Transfers, response};
 
@@ -156,13 +157,6 @@ impl Delivery {
     }
 }
 
-/// The claim with the name of the saved volume's; null if there is none.
-pub(crate) async fn current_claim(client: &Client, saved: &Volume) -> Result<Value> {
-    let Some(key) = saved.claim() else { return Ok(Value::Null) };
-    let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-    Ok(get(client, &target).await?.unwrap_or_default())
-}
-
 /// The volume that the saved one's claim has now, and whether the object exists: an interrupted move leaves none.
 async fn current_volume(client: &Client, saved: &Volume, claim: &Value) -> Result<(Volume, bool)> {
     let mut name = saved.name().to_owned();
@@ -172,7 +166,7 @@ async fn current_volume(client: &Client, saved: &Volume, claim: &Value) -> Resul
             .context("the claim is missing or unbound: create it, and let a pod use it once")?
             .clone_into(&mut name);
     }
-    let found = get(client, &Target::of::<PersistentVolume>().named(&name)).await?.map(Volume);
+    let found = objects::volume(client, &name).await?;
     let exists = found.is_some();
     let volume = found.or_else(|| (name == saved.name()).then(|| saved.clone()));
     let volume = volume.with_context(|| format!("the claim's PersistentVolume {name} does not exist"))?;
@@ -206,38 +200,14 @@ async fn home(client: &Client, volume: &Volume, node: &str) -> Result<Home> {
     Ok(Home::Unused)
 }
 
-/// Replaces the PersistentVolume, as its path and node affinity are immutable. The claim is `Lost` in between, and
-/// binds again by the volume's name.
+/// Points the PersistentVolume at the `path` that the agent of `node_name` has reported.
 async fn recreate(client: &Client, volume: &Volume, node_name: &str, path: &Path) -> Result<()> {
     ensure!(path.is_absolute() && path.ends_with(volume.name()), "the agent reported an invalid path");
-    let new = api::decode::from_value(&volume.relocated(&node(client, node_name).await?, path).0)?;
-    let (volumes, key) = (client.api::<PersistentVolume>(), Key::new("", volume.name()));
-    if let Some(old) = volumes.get(&key).await? {
-        delete_object(client, old.name(), old.uid()).await?;
-    }
-    Ok(volumes.create(&new).await.map(drop)?)
-}
-
-/// Deletes a PersistentVolume despite its finalizers. Its data stays.
-pub(crate) async fn delete_object(client: &Client, name: &str, uid: &str) -> Result<()> {
-    let volumes = client.api::<PersistentVolume>();
-    let key = Key::new("", name);
-    // First, as no controller can add a finalizer back to an object that is being deleted.
-    volumes.delete(&key, uid).await?;
-    let patch = json!({"metadata": {"uid": uid, "finalizers": null}});
-    if let Err(error) = volumes.patch(&key, PatchKind::Merge, &patch).await {
-        ensure!(error.code() == Some(404), error);
-    }
-    Ok(())
+    let new = volume.relocated(&node(client, node_name).await?, path);
+    let present = objects::volume(client, volume.name()).await?;
+    objects::replace(client, present.as_ref(), &new).await
 }
 
 async fn node(client: &Client, name: &str) -> Result<Node> {
     client.api::<Node>().get(&Key::new("", name)).await?.with_context(|| format!("there is no node {name}"))
-}
-
-pub(crate) async fn get(client: &Client, target: &Target) -> Result<Option<Value>> {
-    match client.get(target).await {
-        Err(error) if error.code() == Some(404) => Ok(None),
-        json => Ok(Some(client::decode(&json?)?)),
-    }
 }

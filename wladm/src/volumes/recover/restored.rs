@@ -4,8 +4,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{Client, Key, Object, Target};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use api::local_volume::MOVING_TO;
+use client::{Client, Key, Object};
+use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
 
 use super::plan::VolumeArgs;
@@ -21,7 +22,8 @@ use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::location::{RESPONSE_TIMEOUT, shared};
-use crate::volumes::model::{MOVING_TO, REPRIEVED, Volume};
+use crate::volumes::model::{REPRIEVED, Volume};
+use crate::volumes::objects;
 use crate::volumes::transfer::Transfers;
 
 /// How long agents have to find the restored API server. The control plane's agent sees to those that come later.
@@ -127,7 +129,7 @@ async fn mark_all(client: &Client) -> Result<()> {
     volumes.retain(Volume::is_built_in);
 
     for volume in &volumes {
-        let claim = restore::current_claim(client, volume).await?;
+        let claim = objects::current_claim(client, volume).await?;
         let namespace = match volume.claim() {
             Some(claim) => client.api::<Namespace>().get(&Key::new("", claim.namespace)).await?,
             None => None,
@@ -156,12 +158,8 @@ pub(super) fn marks(volume: &Volume, claim: &Value, namespace: Option<&Namespace
 
 /// The backup may have caught a move between deleting a PersistentVolume and creating its successor.
 async fn recreate_if_deleted(client: &Client, volume: &Volume) -> Result<()> {
-    match restore::get(client, &Target::of::<PersistentVolume>().named(volume.name())).await?.map(Volume) {
-        Some(present) if !present.is_terminating() => return Ok(()),
-        Some(present) => restore::delete_object(client, present.name(), present.uid()).await?,
-        None => {}
+    match objects::volume(client, volume.name()).await? {
+        Some(present) if !present.is_terminating() => Ok(()),
+        present => objects::replace(client, present.as_ref(), &volume.renewed()).await,
     }
-
-    client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.renewed().0)?).await?;
-    Ok(())
 }

@@ -2,12 +2,12 @@
 
 use std::path::{Component, Path};
 
+use api::local_volume::ORDER_PREFIX;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::annotations;
 
-const PREFIX: &str = "local.windlass.dev/";
 const MALFORMED: Command<'static> = Command::Failed("the Node's annotation for the volume is malformed");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,11 +52,12 @@ fn is_directory_of(path: &Path, volume: &str) -> bool {
 
 /// The name of the annotation for a volume.
 pub(super) fn annotation(volume: &str) -> String {
-    format!("{PREFIX}{volume}")
+    format!("{ORDER_PREFIX}{volume}")
 }
 
 /// The volumes for which the node has a command or a response.
 pub(super) fn volumes(node: &Node) -> impl Iterator<Item = &str> {
-    let names = node.metadata.annotations.iter().flatten().filter_map(|(key, _)| key.strip_prefix(PREFIX));
+    let names =
+        node.metadata.annotations.iter().flatten().filter_map(|(key, _)| key.strip_prefix(ORDER_PREFIX));
     names.filter(|name| name.starts_with(super::volume::NAME_PREFIX))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub(super) use api::local_volume::{FINALIZER, NODE, PROVISIONER};
 use api::quantity::{Notation, Quantity};
 use client::{Object, reference};
 use k8s_openapi::api::core::v1::{
@@ -16,12 +17,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::annotations;
 use crate::controllers::volumes::{expand, plan, volume_of};
 
-pub(super) const PROVISIONER: &str = "windlass.dev/local";
-/// Keeps a volume until its directory is removed.
-pub(super) const FINALIZER: &str = "windlass.dev/local-volume";
 /// The prefix of a volume's name, followed by its claim's UID.
 pub(super) const NAME_PREFIX: &str = "pvc-";
-pub(super) const NODE: &str = "local.windlass.dev/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The StorageClass parameter that gives each volume a filesystem of its own.
 const ENFORCE_SIZE: &str = "enforceSize";

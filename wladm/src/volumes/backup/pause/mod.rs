@@ -29,7 +29,7 @@ use crate::cluster::eviction;
 use crate::config::BackupConfig;
 use crate::terminal::excerpt;
 use crate::volumes::model::Volume;
-use crate::volumes::recover::restore::current_claim;
+use crate::volumes::objects::current_claim;
 use crate::volumes::transfer::Transfers;
 use crate::volumes::transfer::tree::Stats;
 

@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
+use api::local_volume::MOVING_TO;
 use k8s_openapi::api::core::v1::Node;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::volumes::journal::Journal;
-use crate::volumes::model::{MOVING_TO, Volume};
+use crate::volumes::model::Volume;
 use crate::volumes::moves::coordinator::Cluster;
 use crate::volumes::moves::rsync::Pass;
 use crate::volumes::moves::steps::{self, Disk, Place, Step};
@@ -289,15 +290,14 @@ impl Cluster for World {
         })
     }
 
-    async fn delete_volume(&self, volume: &Volume) -> Result<()> {
-        self.object(volume.name(), |one| {
-            one.as_mut().unwrap().0["metadata"]["deletionTimestamp"] = "now".into()
-        })?;
-        self.object(volume.name(), |one| *one = None)
-    }
-
-    async fn create_volume(&self, volume: &Volume) -> Result<()> {
-        self.object(volume.name(), |one| assert!(one.replace(volume.clone()).is_none()))
+    async fn replace_volume(&self, present: Option<&Volume>, new: &Volume) -> Result<()> {
+        if present.is_some() {
+            self.object(new.name(), |one| {
+                one.as_mut().unwrap().0["metadata"]["deletionTimestamp"] = "now".into()
+            })?;
+            self.object(new.name(), |one| *one = None)?;
+        }
+        self.object(new.name(), |one| assert!(one.replace(new.clone()).is_none()))
     }
 
     async fn stop_pods(&self, _: &Journal) -> Result<()> {
