@@ -27,6 +27,7 @@ use crate::terminal::excerpt;
 use crate::volumes::backup;
 use crate::volumes::backup::stop::BackupStop;
 use crate::volumes::copies::{self, Retention};
+use crate::volumes::locks;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
 /// Delay from the setup of a host to its first backup, unless the interval is shorter.
@@ -40,6 +41,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(300);
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often a standby checks its predecessors, and a control plane its copies of volumes, unless the interval is shorter.
 const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
+/// How long a move on this host may postpone a backup.
+const MOVE_TIMEOUT: Duration = Duration::from_mins(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timing and retention of a series.
@@ -177,7 +180,7 @@ impl Runner {
     }
 
     /// Returns at `wake`, or when the configuration changes. Meanwhile, the series of volumes looks after their copies.
-    /// One task does both, so that neither deletes an archive or takes the port of transfers under the other.
+    /// One task does both, so that neither deletes an archive under the other.
     async fn wait(
         &mut self,
         host: &Host,
@@ -258,17 +261,20 @@ impl Runner {
     }
 
     async fn save(&mut self, host: &Host, policy: &Policy) -> Result<()> {
-        let started = Timestamp::now();
-        let source = match self.series {
-            Series::State => None,
-            Series::Volumes => {
-                let transfers = Transfers::listen(host, self.client.clone(), IDLE_TIMEOUT).await?;
-                Some(backup::Source::new(transfers, BackupStop::default()))
-            }
-        };
-        let has_paused = source.as_ref().map(backup::Source::has_paused).unwrap_or_default();
+        if self.series == Series::State {
+            let path = save::create(host, SCHEDULED).await?;
+            info!(path = %path.display(), "wrote a backup");
+            return Ok(());
+        }
 
-        let saved = save::from_store(host, SCHEDULED, None, source).await;
+        // Pods cannot be stopped for their copy during a move.
+        locks::await_moves(MOVE_TIMEOUT).await;
+        let started = Timestamp::now();
+        let transfers = Transfers::new(host, self.client.clone(), IDLE_TIMEOUT);
+        let source = backup::Source::new(transfers, BackupStop::default());
+        let has_paused = source.has_paused();
+
+        let saved = backup::create(source, SCHEDULED, None).await;
         if let Ok(saved) = &saved {
             info!(path = %saved.path.display(), "wrote a backup");
             self.unsaved = backup::failures(&saved.volumes).inspect(|text| error!("{text}"));

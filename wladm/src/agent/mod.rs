@@ -44,6 +44,7 @@ use crate::node::leaves::SUPER_ADMIN_CONF;
 use crate::node::supervisor::fence::Fence;
 use crate::task::spawn_restarting;
 use crate::volumes::copies::mirror;
+use crate::volumes::recover::verifier;
 use crate::volumes::transfer::MOVE_INVITATION;
 
 /// Runs until a signal.
@@ -116,6 +117,8 @@ pub async fn run() -> Result<()> {
         spawn_restarting(&drain, "ingress-ports", move || ingress_ports::run(own.clone()));
         backup_schedule::spawn(&client, &current, &drain);
         crate::volumes::moves::abandoned::spawn(&client, &current, &drain);
+        let own = (client.clone(), current.clone());
+        spawn_restarting(&drain, "volume-verify", move || verifier::run(own.0.clone(), own.1.clone()));
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(usable.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };
         let own = approver.clone();

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::backups::blocking::detached;
@@ -20,12 +20,11 @@ use crate::backups::catalog::Name;
 use crate::node::host::Host;
 use crate::volumes::copies::{Directory, Holdings, Retention, local, mirror};
 use crate::volumes::model::Volume;
-use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
+use crate::volumes::transfer::Transfers;
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a command may hold the port of transfers before that counts as a failure.
-const PORT_TIMEOUT: Duration = Duration::from_secs(30);
-const PORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The sender of an archive only reads a file, so it has no reason to pause.
+const MIRROR_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The claims of local volumes, each with the time of its newest recoverable copy.
 static NEWEST: Mutex<Vec<(Key, Option<Timestamp>)>> = Mutex::new(Vec::new());
@@ -101,17 +100,12 @@ async fn prune_and_mirror(
     retention: Retention,
     spared: Option<Name>,
 ) -> Result<()> {
-    let transfers = match directory.to_mirror(&host.machine.name, &retention).is_empty() {
-        true => Ok(None),
-        false => listen(host, client).await.map(Some),
-    };
-
+    let transfers = Transfers::new(host, client.clone(), MIRROR_TIMEOUT);
     let host = host.clone();
     detached(move || {
         mirror::discard_incoming(&host)?;
         local::prune(&host, &retention, spared.as_ref())?;
 
-        let Some(transfers) = transfers? else { return Ok(()) };
         for (name, stored) in directory.to_mirror(&host.machine.name, &retention) {
             let holder = stored.hosts.first().context("no control plane has the archive")?;
             mirror::store(&host, name, &stored.index, |file| mirror::fetch(&transfers, holder, name, file))?;
@@ -121,16 +115,6 @@ async fn prune_and_mirror(
         Ok(())
     })
     .await
-}
-
-async fn listen(host: &Host, client: &Client) -> Result<Transfers> {
-    let deadline = Instant::now() + PORT_TIMEOUT;
-    loop {
-        match Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await {
-            Err(_) if Instant::now() < deadline => sleep(PORT_INTERVAL).await,
-            result => return result,
-        }
-    }
 }
 
 async fn observe(host: &Host, client: &Client) -> Result<()> {

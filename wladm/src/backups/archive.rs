@@ -12,7 +12,6 @@ use super::encryption::Identities;
 use super::framing;
 use crate::cluster::record::ClusterRecord;
 use crate::pki::keys::{CAS, Keys};
-use crate::volumes::backup::{self, Entry};
 
 /// The metadata and keys of an archive.
 #[derive(Clone, Serialize, Deserialize)]
@@ -37,7 +36,6 @@ pub(crate) struct Archive {
     pub manifest: Manifest,
     /// The archive's SHA-256, which identifies it.
     pub sum: String,
-    pub volumes: Vec<Entry>,
     file: File,
     identities: Identities,
 }
@@ -87,13 +85,7 @@ impl Archive {
         manifest.cluster.config.validate().context("its configuration is invalid")?;
         CAS.iter().try_for_each(|name| manifest.keys.ca(name).map(drop))?;
         framing::check_snapshot(snapshot)?;
-        let mut archive =
-            Self { path: path.to_owned(), manifest, sum, volumes: Vec::new(), file, identities };
-        if archive.manifest.has_volumes {
-            let entries = backup::read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
-            archive.volumes = entries.context("its volumes are damaged")?;
-        }
-        Ok(archive)
+        Ok(Self { path: path.to_owned(), manifest, sum, file, identities })
     }
 }
 

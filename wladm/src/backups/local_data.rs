@@ -5,11 +5,11 @@
 use std::fs::DirBuilder;
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use super::save::{PartialArchive, Saved};
+use super::save::PartialArchive;
 use super::store_binary::{self, StoreBinary};
 use crate::command;
 use crate::config::Component;
@@ -21,7 +21,7 @@ use crate::node::host::Host;
 const COPY: &str = "/var/lib/windlass/store-copy";
 
 /// Writes the archive, and stops nothing. Blocks. The caller holds the host's lock.
-pub(crate) fn save(host: &Host, output: Option<&Path>) -> Result<Saved> {
+pub(crate) fn save(host: &Host, output: Option<&Path>) -> Result<PathBuf> {
     store_binary::ensure_windlass(host)?;
     data_links::ensure_present(host)?;
     let data = DataDirectory::of(host);
@@ -39,7 +39,7 @@ pub(crate) fn save(host: &Host, output: Option<&Path>) -> Result<Saved> {
             .context("cannot copy the member's files; after `wladm store fence`, no copy is needed")?;
         binary.export_copy(host, &copy, out)
     };
-    let saved = PartialArchive::new(host, "local-data", output)?.write(None, export);
+    let saved = PartialArchive::new(host, "local-data", output)?.write(export);
     remove(&copy)?;
     saved
 }

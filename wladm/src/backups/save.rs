@@ -16,13 +16,11 @@ use tokio::time::timeout;
 
 use super::archive::{Archive, Manifest};
 use super::blocking::detached;
-use super::catalog::{self, INCOMPLETE, Name, VOLUMES};
+use super::catalog::{self, Name};
 use super::store_binary::{self, StoreBinary};
 use super::{encryption, framing};
 use crate::node::host::Host;
 use crate::node::{data_links, members};
-use crate::volumes::backup::{self, Entry, Source};
-use crate::volumes::copies::Index;
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
 /// The age from which an empty temporary file has no writer that is about to lock it.
@@ -34,25 +32,24 @@ const MAX_QUEUED_CHUNKS: usize = 4;
 /// A chunk holds up to 256 KiB and one more value.
 const MAX_CHUNK_BYTES: usize = 64 << 20;
 
-/// A new archive.
-pub(crate) struct Saved {
-    pub path: PathBuf,
-    pub volumes: Vec<Entry>,
-}
+/// Writes the store's snapshot.
+pub(crate) type Snapshot<'a> = &'a mut dyn FnMut(&mut dyn Write) -> Result<()>;
+/// Writes the sections of volumes to a stream that ends in the file.
+pub(crate) type Sections<'a> = Box<dyn FnOnce(&mut dyn Write, &File) -> Result<()> + 'a>;
 
 /// Writes a verified archive into the configured directory of a control plane. It holds every write that was
 /// acknowledged before the call. `reason` becomes part of its name.
 pub(crate) async fn create(host: &Host, reason: &str) -> Result<PathBuf> {
-    Ok(from_store(host, reason, None, None).await?.path)
+    from_store(host, reason, None, |draft, snapshot| draft.write(snapshot)).await
 }
 
-/// As [`create`], but to `output` if that is given, and with the volumes that `transfers` can fetch.
-pub(crate) async fn from_store(
+/// As [`create`], but to `output` if that is given. `write` completes the archive, on a thread of its own.
+pub(crate) async fn from_store<T: Send + 'static>(
     host: &Host,
     reason: &str,
     output: Option<&Path>,
-    transfers: Option<Source>,
-) -> Result<Saved> {
+    write: impl FnOnce(PartialArchive, Snapshot<'_>) -> Result<T> + Send + 'static,
+) -> Result<T> {
     store_binary::ensure_windlass(host)?;
     let draft = PartialArchive::new(host, reason, output)?;
     let (keys, channel) = (draft.manifest.keys.clone(), members::channel(host, &host.machine)?);
@@ -64,7 +61,7 @@ pub(crate) async fn from_store(
 
     let (send, mut chunks) = mpsc::channel::<Result<proto::etcd::SnapshotResponse>>(MAX_QUEUED_CHUNKS);
     let writer = detached(move || {
-        draft.write(transfers, |out| {
+        write(draft, &mut |out| {
             while let Some(chunk) = chunks.blocking_recv() {
                 out.write_all(&chunk?.blob)?;
             }
@@ -159,49 +156,55 @@ impl PartialArchive {
         Ok(draft)
     }
 
-    /// Completes the archive with the snapshot that `fill` supplies, and the volumes. Blocks.
-    pub(crate) fn write(
-        mut self,
-        transfers: Option<Source>,
-        fill: impl FnOnce(&mut dyn Write) -> Result<()>,
-    ) -> Result<Saved> {
-        self.manifest.has_volumes = transfers.is_some();
+    /// Completes the archive with the snapshot that `fill` supplies, and returns its path. Blocks.
+    pub(crate) fn write(mut self, fill: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<PathBuf> {
+        self.fill(fill, None)?;
+        self.publish(&self.path)?;
+        Ok(self.path.clone())
+    }
+
+    /// Writes the temporary file, and reads it back. Blocks.
+    pub(crate) fn fill(
+        &mut self,
+        snapshot: impl FnOnce(&mut dyn Write) -> Result<()>,
+        sections: Option<Sections<'_>>,
+    ) -> Result<Archive> {
+        self.manifest.has_volumes = sections.is_some();
         let write = || {
             let manifest = serde_json::to_string(&self.manifest)?;
             let identities =
-                encryption::write(&self.file, &self.host.cluster.config.backup, |out| match transfers {
-                    None => framing::write(out, &manifest, fill),
-                    Some(transfers) => {
-                        framing::write_version(framing::VERSION, out, &manifest, fill, |out| {
-                            backup::save_all(transfers, out, &self.file)
+                encryption::write(&self.file, &self.host.cluster.config.backup, |out| match sections {
+                    None => framing::write(out, &manifest, snapshot),
+                    Some(sections) => {
+                        framing::write_version(framing::VERSION, out, &manifest, snapshot, |out| {
+                            sections(out, &self.file)
                         })
                     }
                 })?;
             self.file.sync_all()?;
+
             let archive = Archive::open(&self.partial, identities)?;
             match StoreBinary::find(Some(&self.host)) {
                 Ok(binary) => binary.verify(&archive).map(|_summary| ())?,
                 Err(error) => eprintln!("warning: only the archive's checksums are verified: {error:#}"),
             }
-            let path = self.final_path(&archive.volumes);
-            if self.manifest.has_volumes && path.parent() == Some(&catalog::directory(&self.host)) {
-                // Once this process has dropped its key, it cannot read an encrypted archive again.
-                Index::of(&archive)?.write(&path)?;
-            }
-            publish(&self.partial, &path)?;
-            File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
-            anyhow::Ok(Saved { path, volumes: archive.volumes })
+            anyhow::Ok(archive)
         };
         write().with_context(|| format!("cannot write {}", self.path.display()))
     }
 
-    /// The path, with a name that says whether the archive has all volumes.
-    fn final_path(&self, entries: &[Entry]) -> PathBuf {
-        let Some(mut name) = self.name.clone().filter(|_| self.manifest.has_volumes) else {
-            return self.path.clone();
-        };
-        name.reason += if backup::failures(entries).is_some() { INCOMPLETE } else { VOLUMES };
+    /// The archive's path, with `suffix` after its reason unless the user chose the name.
+    pub(crate) fn path_with(&self, suffix: &str) -> PathBuf {
+        let Some(mut name) = self.name.clone() else { return self.path.clone() };
+        name.reason += suffix;
         self.path.with_file_name(name.to_string())
+    }
+
+    /// Gives the filled archive its name, durably. Blocks.
+    pub(crate) fn publish(&self, path: &Path) -> Result<()> {
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        let published = publish(&self.partial, path).and_then(|()| Ok(File::open(directory)?.sync_all()?));
+        published.with_context(|| format!("cannot write {}", path.display()))
     }
 }
 

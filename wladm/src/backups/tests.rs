@@ -224,8 +224,8 @@ fn a_newer_format_is_rejected_by_name() {
 fn a_failed_backup_leaves_nothing_and_replaces_nothing() {
     let (_root, host) = host();
     let draft = || PartialArchive::new(&host, "manual", None).unwrap();
-    assert!(draft().write(None, |_| bail!("the store went away")).is_err());
-    assert!(draft().write(None, |out| Ok(out.write_all(&snapshot(500)[..400])?)).is_err());
+    assert!(draft().write(|_| bail!("the store went away")).is_err());
+    assert!(draft().write(|out| Ok(out.write_all(&snapshot(500)[..400])?)).is_err());
     assert_eq!(names(&catalog::directory(&host)), [""; 0]);
     let existing = plant(&host, 0, "manual");
     assert!(PartialArchive::new(&host, "manual", Some(&existing)).is_err());

@@ -1,6 +1,8 @@
 //! `wladm volume`: lists the volumes of the built-in StorageClasses, moves, recovers and imports them, and adopts data.
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use client::{Client, Key};
 use jiff::Timestamp;
@@ -22,7 +24,10 @@ use crate::volumes::moves::mover::Mover;
 use crate::volumes::moves::protocol;
 use crate::volumes::recover::adopt::Adoption;
 use crate::volumes::recover::repair;
-use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
+use crate::volumes::transfer::Transfers;
+
+/// How long `wladm volume list` waits for a node to measure one volume.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands of `wladm volume`.
 #[derive(Debug, Subcommand)]
@@ -159,18 +164,17 @@ pub(super) fn claim_key(claim: &str, namespace: Option<&str>) -> Result<Key> {
 
 async fn list(host: &Host, client: &Client) -> Result<()> {
     let (survey, copies, findings) = inspect(host, client).await?;
-    let transfers = Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await;
+    let transfers = Transfers::new(host, client.clone(), MEASURE_TIMEOUT);
 
     let mut rows = vec![["CLAIM", "CLASS", "NODE", "SIZE", "USED", "BACKUP"].map(str::to_owned)];
     let mut warnings = Vec::from_iter(findings.iter().map(|finding| format!("warning: {}", finding.failure)));
     for volume in survey.volumes.iter().filter(|volume| volume.is_built_in() && !volume.is_being_reclaimed())
     {
-        let used = match (survey.verdict(volume), &transfers) {
+        let used = match survey.verdict(volume) {
             _ if volume.node().is_none() => Ok("-".to_owned()),
-            (Verdict::Missing, _) => Ok("missing".to_owned()),
-            (Verdict::Proven(_) | Verdict::Elsewhere | Verdict::Departed(_), _) => Ok("elsewhere".to_owned()),
-            (_, Ok(transfers)) => protocol::used_bytes(transfers, volume).await.map(space::display),
-            (_, Err(error)) => Err(anyhow!("{error}")),
+            Verdict::Missing => Ok("missing".to_owned()),
+            Verdict::Proven(_) | Verdict::Elsewhere | Verdict::Departed(_) => Ok("elsewhere".to_owned()),
+            _ => protocol::used_bytes(&transfers, volume).await.map(space::display),
         };
         let used = used.unwrap_or_else(|error| {
             warnings.push(format!("warning: cannot measure the use: {error:#}"));

@@ -64,7 +64,7 @@ impl ImportArgs {
             "pipe a tar archive into this command"
         );
 
-        let mut transfers = Transfers::listen(&host, client.clone(), IDLE_TIMEOUT).await?;
+        let transfers = Transfers::new(&host, client.clone(), IDLE_TIMEOUT);
         let survey = Survey::take(&host, &client, RESPONSE_TIMEOUT).await?;
         let (volume, is_empty) = self.target(&client, &survey, &key).await?;
 
@@ -86,8 +86,7 @@ impl ImportArgs {
         let sending = format!("Sending to {node}");
         let target = volume.clone();
         let sent =
-            detached(move || source.send(&mut transfers, &target, is_empty, &mut meter(&sending, timeout)))
-                .await;
+            detached(move || source.send(&transfers, &target, is_empty, &mut meter(&sending, timeout))).await;
         let digest = sent.with_context(|| match is_empty {
             true => format!("{key} is not imported, and stays empty"),
             false => format!("{key} is not imported, and its pods will wait until it is"),

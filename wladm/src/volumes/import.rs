@@ -1,7 +1,7 @@
 //! Sends a directory or a tar stream to a node, whose agent reads it back before it becomes a volume's data.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -12,8 +12,10 @@ use super::demand::Demand;
 use super::model::Volume;
 use super::objects::current_claim;
 use super::transfer::tree::{self, Digest, Stats};
-use super::transfer::wire::{CHUNK_BYTES, ChunkWriter};
-use super::transfer::{MAX_TRANSFER_TIME, Request, Transfers, response};
+use super::transfer::{Request, Transfers};
+
+/// A stream may be compressed, so its files are taken to be this many times as large.
+const TAR_COMPRESSION: u64 = 10;
 
 pub(crate) enum Source {
     Directory { path: PathBuf, digest: Digest, stats: Stats },
@@ -47,7 +49,7 @@ impl Source {
     /// Returns once the data is durable at the volume's path. Only with `is_empty` is a directory there replaced. Blocks.
     pub(crate) fn send(
         self,
-        transfers: &mut Transfers,
+        transfers: &Transfers,
         volume: &Volume,
         is_empty: bool,
         progress: &mut dyn FnMut(u64),
@@ -61,20 +63,19 @@ impl Source {
         let demand = Demand { stats, size: volume.enforced_size(&claim) };
 
         let request = Request::Import { volume: volume.clone(), overwrite: is_empty, demand, format };
-        let mut connection = transfers.request(node, &request, MAX_TRANSFER_TIME)?;
-        let is_accepted: bool =
-            response(&mut connection).with_context(|| format!("{node} does not take the data"))?;
-        ensure!(is_accepted, "{node} has data for it");
+        let upload =
+            transfers.offer(node, &request).with_context(|| format!("{node} does not take the data"))?;
 
-        let counted = Counted { out: ChunkWriter(connection.get_mut()), bytes: 0, progress };
-        let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, counted);
-        match self {
-            Self::Directory { path, .. } => tree::pack(&path, Timestamp::now(), &mut chunks).map(drop)?,
-            Self::Tar(mut input) => io::copy(&mut input, &mut chunks).map(drop)?,
-        }
-        chunks.flush()?;
-        chunks.into_parts().0.out.finish()?;
-        response(&mut connection)
+        upload.with_context(|| format!("{node} has data for it"))?.send(|out| {
+            let mut counted = Counted { out, bytes: 0, progress };
+            match self {
+                Self::Directory { path, .. } => tree::pack(&path, Timestamp::now(), &mut counted),
+                Self::Tar(mut input) => {
+                    let bytes = io::copy(&mut input, &mut counted)?.saturating_mul(TAR_COMPRESSION);
+                    Ok(Stats { bytes, ..Stats::default() })
+                }
+            }
+        })
     }
 }
 
@@ -99,7 +100,7 @@ impl Format {
 }
 
 struct Counted<'a> {
-    out: ChunkWriter<'a>,
+    out: &'a mut dyn Write,
     bytes: u64,
     progress: &'a mut dyn FnMut(u64),
 }

@@ -143,11 +143,14 @@ pub(crate) async fn is_transient(client: &Client, volume: &Volume) -> Result<boo
     Ok(volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && loses_claim(client, volume).await?)
 }
 
-/// Describes the move in progress if it concerns `node`, or any node for `None`.
+/// Describes the unfinished moves that concern `node`, or any node for `None`.
 pub(crate) async fn unfinished_move(client: &Client, node: Option<&str>) -> Result<Option<String>> {
-    let journal = Journal::load(client).await?;
-    let journal = journal.filter(|one| node.is_none_or(|node| one.source == node || one.target == node));
-    Ok(journal.map(|journal| journal.to_string()))
+    let mut journals = Vec::from_iter(Journal::load(client).await?);
+    journals.extend(Journal::list_deferred(client).await?);
+    journals.retain(|journal| !journal.is_deferred || !journal.volumes.is_empty());
+    journals.retain(|journal| node.is_none_or(|node| journal.involves(node)));
+
+    Ok((!journals.is_empty()).then(|| Vec::from_iter(journals.iter().map(Journal::to_string)).join("; ")))
 }
 
 /// Whether the volume's data is on the node's disk, whoever provisioned it.

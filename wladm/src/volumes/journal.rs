@@ -1,23 +1,28 @@
 //! The record of the cluster's one move in progress, in a ConfigMap. Each change is conditional on the version that was
 //! read, so a move is either committed or aborted, whoever tries which.
+//!
+//! A move whose outcome is stored needs nothing more than its own nodes. If one of those fails, the record is deferred
+//! to a ConfigMap of its own, so that other work need not wait for that node.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use client::{Client, Key};
+use client::{Client, Key, ListOptions, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use serde::{Deserialize, Serialize};
 
-use super::location::{MOVE_JOURNAL, WORK_PREFIX};
+use super::location::WORK_PREFIX;
 use super::model::{self, Volume};
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
 use crate::node::host::Host;
 
-pub(super) const NAME: &str = MOVE_JOURNAL;
+pub(super) const NAME: &str = "windlass-volume-move";
+/// The label of the ConfigMaps of deferred moves.
+pub(super) const DEFERRED: &str = "windlass.dev/deferred-move";
 const ENTRY: &str = "move.json";
 const FORMAT: Format = Format { name: "volume move", version: 1 };
 
@@ -36,6 +41,8 @@ pub(crate) struct Journal {
     /// Set if a backup has only stopped the pods: when they resume at the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_deadline: Option<Timestamp>,
+    #[serde(skip)]
+    pub is_deferred: bool,
     #[serde(skip)]
     pub resource_version: Option<String>,
 }
@@ -73,6 +80,11 @@ impl fmt::Display for Journal {
             Purpose::BackupStop { .. } => {
                 write!(formatter, "{coordinator} is stopping the pods of {names} on {source} for a backup")
             }
+            Purpose::Move if self.is_deferred => write!(
+                formatter,
+                "the move of {names} from {source} to {target} waits for one of them (phase {phase:?}; both may have a copy in {})",
+                self.work_directories().display()
+            ),
             Purpose::Move => write!(
                 formatter,
                 "{coordinator} is moving {names} from {source} to {target} (phase {phase:?}; both may have a copy in {})",
@@ -94,6 +106,7 @@ impl Journal {
             volumes: Vec::new(),
             phase: Phase::Copying,
             backup_deadline: None,
+            is_deferred: false,
             resource_version: None,
         }
     }
@@ -106,24 +119,56 @@ impl Journal {
         }
     }
 
+    pub(super) fn is_backup_stop(&self) -> bool {
+        matches!(self.purpose(), Purpose::BackupStop { .. })
+    }
+
     /// A shell pattern for the directories in which the nodes keep this move's copies.
     pub(super) fn work_directories(&self) -> PathBuf {
         self.directory.join(format!("{WORK_PREFIX}{}-*", self.id))
     }
 
+    /// The move in progress.
     pub(super) async fn load(client: &Client) -> Result<Option<Self>> {
-        let Some(map) = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, NAME)).await? else {
-            return Ok(None);
-        };
-        let json = map.data.unwrap_or_default().remove(ENTRY).unwrap_or_default();
-        let journal = FORMAT.decode(json.as_bytes(), &format!("the ConfigMap {NAMESPACE}/{NAME}"))?;
-        Ok(Some(Self { resource_version: map.metadata.resource_version, ..journal }))
+        client.api::<ConfigMap>().get(&Key::new(NAMESPACE, NAME)).await?.map(Self::decode).transpose()
+    }
+
+    pub(super) async fn list_deferred(client: &Client) -> Result<Vec<Self>> {
+        let options = ListOptions { labels: DEFERRED.to_owned(), ..ListOptions::default() };
+        client.api::<ConfigMap>().list(NAMESPACE, &options).await?.into_iter().map(Self::decode).collect()
+    }
+
+    /// Makes way for other moves. The stored phase must be final, since both records may exist for a while.
+    pub(super) async fn defer(&self, client: &Client) -> Result<()> {
+        let deferred = Self { is_deferred: true, resource_version: None, ..self.clone() };
+        match client.api().create(&deferred.encode()?).await {
+            Err(error) if !error.is_already_exists() => Err(error.into()),
+            _ => self.delete(client).await,
+        }
+    }
+
+    /// Takes a volume out of the deferred moves, once the user has chosen other data. Their copies of it stay.
+    pub(super) async fn abandon_deferred(client: &Client, volume: &Volume) -> Result<()> {
+        for mut journal in Self::list_deferred(client).await? {
+            if journal.volumes.extract_if(.., |member| member.name() == volume.name()).count() > 0 {
+                journal.save(client).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a move is under way on any of the nodes. A step of other work would end its transfer there.
+    pub(super) async fn is_moving_on(client: &Client, nodes: &[&str]) -> Result<bool> {
+        let current = Self::load(client).await?.filter(|journal| journal.purpose() == Purpose::Move);
+        Ok(current.is_some_and(|journal| nodes.iter().any(|node| journal.involves(node))))
+    }
+
+    pub(super) fn involves(&self, node: &str) -> bool {
+        self.source == node || self.target == node
     }
 
     pub(super) async fn save(&mut self, client: &Client) -> Result<()> {
-        let data = Some([(ENTRY.to_owned(), FORMAT.encode(self)?)].into());
-        let mut map = ConfigMap { metadata: record::named(NAME), data, ..ConfigMap::default() };
-        map.metadata.resource_version.clone_from(&self.resource_version);
+        let map = self.encode()?;
         let saved = match self.resource_version {
             Some(_) => client.api().update(&map).await,
             None => client.api().create(&map).await,
@@ -136,12 +181,35 @@ impl Journal {
         let preconditions =
             Some(Preconditions { resource_version: self.resource_version.clone(), uid: None });
         let options = DeleteOptions { preconditions, ..DeleteOptions::default() };
-        Ok(client.api::<ConfigMap>().delete_with(&Key::new(NAMESPACE, NAME), options).await?)
+        Ok(client.api::<ConfigMap>().delete_with(&Key::new(NAMESPACE, self.name()), options).await?)
     }
 
     /// The path of a volume on the source or the target.
     pub(super) fn path(&self, node: &str, volume: &Volume) -> PathBuf {
         if node == self.source { volume.path().to_owned() } else { self.directory.join(volume.name()) }
+    }
+
+    fn name(&self) -> String {
+        if self.is_deferred { format!("{NAME}-{}", self.id) } else { NAME.to_owned() }
+    }
+
+    fn encode(&self) -> Result<ConfigMap> {
+        let mut metadata = record::named(&self.name());
+        metadata.resource_version.clone_from(&self.resource_version);
+        metadata.labels = self.is_deferred.then(|| [(DEFERRED.to_owned(), "true".to_owned())].into());
+
+        let data = Some([(ENTRY.to_owned(), FORMAT.encode(self)?)].into());
+        Ok(ConfigMap { metadata, data, ..ConfigMap::default() })
+    }
+
+    fn decode(map: ConfigMap) -> Result<Self> {
+        let json = map.data.as_ref().and_then(|data| data.get(ENTRY)).map_or("", String::as_str);
+        let journal = FORMAT.decode(json.as_bytes(), &format!("the ConfigMap {}", map.key()))?;
+        Ok(Self {
+            is_deferred: map.name() != NAME,
+            resource_version: map.metadata.resource_version,
+            ..journal
+        })
     }
 
     /// A new move of two volumes from `w1` to `w2`.

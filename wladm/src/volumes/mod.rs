@@ -7,6 +7,7 @@ pub(crate) mod copies;
 pub(crate) mod import;
 pub(crate) mod inventory;
 pub(crate) mod location;
+pub(crate) mod locks;
 pub(crate) mod model;
 pub(crate) mod moves;
 pub(crate) mod objects;

@@ -166,10 +166,13 @@ impl Volume {
     /// The bytes of a sized volume. A larger request of its `claim` counts, as a lost volume cannot be expanded
     /// until it is restored.
     pub(super) fn enforced_size(&self, claim: &Value) -> Option<u64> {
-        let bytes =
-            |list: &Value| u64::try_from(Quantity::parse(list["storage"].as_str()?).ok()?.value()).ok();
-        let requested = bytes(&claim["spec"]["resources"]["requests"]);
-        bytes(&self.0["spec"]["capacity"]).max(requested).filter(|_| self.is_sized())
+        let requested = storage(&claim["spec"]["resources"]["requests"]);
+        self.capacity().max(requested).filter(|_| self.is_sized())
+    }
+
+    /// In bytes. Only a sized volume is held to it.
+    pub(super) fn capacity(&self) -> Option<u64> {
+        storage(&self.0["spec"]["capacity"])
     }
 
     /// The bound claim. That of a released volume is gone, and another may have its name.
@@ -234,6 +237,10 @@ pub(crate) fn names<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> String
         0 => first,
         more => format!("{first} and {more} more"),
     }
+}
+
+fn storage(resources: &Value) -> Option<u64> {
+    u64::try_from(Quantity::parse(resources["storage"].as_str()?).ok()?.value()).ok()
 }
 
 #[cfg(test)]

@@ -83,33 +83,35 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         "--output takes a file or a directory: set backup.s3 in the configuration to upload"
     );
     let mut progress = Progress::new(args.timeout);
-    let saved = if args.from_local_data {
+    let mut volumes = Vec::new();
+    let path = if args.from_local_data {
         let _lock = crate::node::lock()?;
         progress.show("Writing and verifying an archive of this member's data");
         local_data::save(host, output)?
     } else if args.volumes {
         progress.show("Writing and verifying the archive, with the volumes of all nodes");
-        let idle_timeout = Duration::from_secs(args.timeout.timeout);
-        let transfers = Transfers::listen(host, host.connect().await?, idle_timeout).await?;
-        save::from_store(host, "manual", output, Some(backup::Source::new(transfers, BackupStop::default())))
-            .await?
-    } else {
-        progress
-            .step("Writing and verifying the archive", save::from_store(host, "manual", output, None))
-            .await?
-    };
-    if args.volumes {
+        let transfers =
+            Transfers::new(host, host.connect().await?, Duration::from_secs(args.timeout.timeout));
+        let saved =
+            backup::create(backup::Source::new(transfers, BackupStop::default()), "manual", output).await?;
+
         progress.note(&backup::describe(&saved.volumes));
-    }
-    let mut location = saved.path.display().to_string();
+        volumes = saved.volumes;
+        saved.path
+    } else {
+        let save = save::from_store(host, "manual", output, |draft, snapshot| draft.write(snapshot));
+        progress.step("Writing and verifying the archive", save).await?
+    };
+
+    let mut location = path.display().to_string();
     // The bucket's credentials are in the API, which needs a quorum.
     if let Some(s3) = config.s3.as_ref().filter(|_| output.is_none() && !args.from_local_data) {
         progress.show("Uploading the archive");
-        let name = saved.path.file_name().unwrap_or_default().to_string_lossy();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         let upload = async {
             let bucket = Bucket::of_cluster(host, &host.connect().await?, s3).await?;
-            bucket.upload(&saved.path, &name).await?;
-            copies::bucket::add_index(&bucket, &saved.path).await
+            bucket.upload(&path, &name).await?;
+            copies::bucket::add_index(&bucket, &path).await
         };
         upload.await.with_context(|| format!("the archive is only at {location}"))?;
         progress.note(&format!("A copy stays at {location}."));
@@ -120,13 +122,14 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         eprintln!("The archive holds all of the cluster's keys: keep a copy on another host, as a secret.");
     }
     println!("{location}");
-    backup::failures(&saved.volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
+    backup::failures(&volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
 }
 
 fn verify(archive: &Archive) -> Result<()> {
     // Only root can read the host's state, and a host need not have any.
     let host = Host::find(Path::new("/")).ok().flatten();
     let summary = StoreBinary::find(host.as_ref())?.verify(archive)?;
+    let volumes = backup::entries(archive)?;
     let manifest = &archive.manifest;
     let planes = manifest.cluster.control_planes.iter().map(|one| format!("{} ({})", one.name, one.address));
     println!("{} is intact.", archive.path.display());
@@ -136,7 +139,7 @@ fn verify(archive: &Archive) -> Result<()> {
     println!("Control planes:  {}", comma_separated(planes));
     println!("State:           {} keys at revision {}", summary.keys, summary.revision);
     if manifest.has_volumes {
-        println!("\n{}", backup::describe(&archive.volumes));
+        println!("\n{}", backup::describe(&volumes));
     }
     Ok(())
 }

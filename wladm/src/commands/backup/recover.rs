@@ -20,7 +20,7 @@ use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 use crate::terminal::excerpt;
 use crate::text::age;
-use crate::volumes::backup::read_sections;
+use crate::volumes::backup::{entries, read_sections};
 use crate::volumes::copies::{Directory, Located, mirror};
 use crate::volumes::model::{self, Volume};
 use crate::volumes::recover::failover::{Failover, Group, Stranded};
@@ -130,7 +130,7 @@ impl Recovery {
             ensure!(exists(to).await?, "the cluster has no node {to}: see `wladm status`");
         }
 
-        let mut stranded = Stranded::find(&self.host, &self.client, node).await?;
+        let mut stranded = Stranded::find(&self.host, &self.client, node, self.args.timeout).await?;
         let Stranded { groups, objections, recovered } = &mut stranded;
         let objected = objections.iter().map(|(volume, _)| volume);
         let labels = Vec::from_iter(
@@ -327,9 +327,9 @@ impl Recovery {
         failed: &mut Vec<Volume>,
     ) {
         let mut pending = BTreeMap::from_iter(volumes.iter().map(|volume| (volume.name(), volume)));
-        let read = archive.volume_sections().and_then(|mut sections| {
-            read_sections(&mut sections, &mut |index, data| {
-                let Some(entry) = archive.volumes.get(index) else { return };
+        let read = entries(archive).and_then(|entries| {
+            read_sections(&mut archive.volume_sections()?, &mut |index, data| {
+                let Some(entry) = entries.get(index) else { return };
                 let Some(volume) = pending.remove(entry.volume().name()) else { return };
                 match failover.recover(volume, archive.manifest.created, entry, data, self.args.to.as_deref())
                 {

@@ -13,15 +13,16 @@ mod save;
 
 use std::io::{BufRead, Read};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::consistency::Consistency;
 use self::consistency::SavedCopy;
 pub(crate) use self::pause::PodStopper;
-pub(crate) use self::save::{Source, save_all};
+pub(crate) use self::save::{Source, create};
 use super::model::Volume;
 use super::transfer::wire::{ChunkReader, read_line};
+use crate::backups::archive::Archive;
 use crate::backups::space;
 
 const MAX_VOLUMES: usize = 100_000;
@@ -72,6 +73,15 @@ impl Entry {
             Outcome::Failed(_) | Outcome::Foreign => None,
         }
     }
+}
+
+/// The volumes in an archive. Reads all of it. Blocks.
+pub(crate) fn entries(archive: &Archive) -> Result<Vec<Entry>> {
+    if !archive.manifest.has_volumes {
+        return Ok(Vec::new());
+    }
+    let entries = read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
+    entries.with_context(|| format!("cannot use {}: its volumes are damaged", archive.path.display()))
 }
 
 /// Reads all sections, and passes the index and the data of each to `visit`.

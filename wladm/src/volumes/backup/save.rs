@@ -3,17 +3,23 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
+use client::Client;
 
-use super::Outcome;
 use super::pause::{self, Pauser, PodStopper};
+use super::{Entry, Outcome, entries, failures};
+use crate::backups::catalog::{self, INCOMPLETE, VOLUMES};
 use crate::backups::reserve::Reserve;
+use crate::backups::save::{self, PartialArchive, Snapshot};
 use crate::terminal::excerpt;
+use crate::volumes::copies::Index;
 use crate::volumes::model::Volume;
+use crate::volumes::objects;
 use crate::volumes::transfer::tree::Stats;
 use crate::volumes::transfer::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, write_line};
 use crate::volumes::transfer::{Connection, Request, Transfers, response};
@@ -36,10 +42,36 @@ impl Source {
     }
 }
 
+/// A new archive with volumes.
+pub(crate) struct Saved {
+    pub path: PathBuf,
+    pub volumes: Vec<Entry>,
+}
+
+/// Writes a verified archive of the cluster's state and volumes, as [`save::from_store`] does.
+pub(crate) async fn create(source: Source, reason: &str, output: Option<&Path>) -> Result<Saved> {
+    let host = source.transfers.host.clone();
+    let directory = catalog::directory(&host);
+
+    let write = move |mut draft: PartialArchive, snapshot: Snapshot<'_>| {
+        let archive = draft.fill(snapshot, Some(Box::new(|out, file| save_all(source, out, file))))?;
+        let volumes = entries(&archive)?;
+
+        let path = draft.path_with(if failures(&volumes).is_some() { INCOMPLETE } else { VOLUMES });
+        if path.parent() == Some(&directory) {
+            // Once this process has dropped its key, it cannot read an encrypted archive again.
+            Index::of(&archive, &volumes)?.write(&path)?;
+        }
+        draft.publish(&path)?;
+        Ok(Saved { path, volumes })
+    };
+    save::from_store(&host, reason, output, write).await
+}
+
 /// Fetches the volumes, one at a time, into `out`, which ends in `file`. After an error, the agents resume any paused
 /// pods. Blocks.
-pub(crate) fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Result<()> {
-    let Source { mut transfers, mut pauser } = source;
+fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Result<()> {
+    let Source { transfers, mut pauser } = source;
     let volumes = transfers.runtime.block_on(Volume::list(&transfers.client))?;
     let groups = transfers.runtime.block_on(pause::groups(&transfers.client, &volumes));
 
@@ -49,9 +81,10 @@ pub(crate) fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Resu
     let last = BTreeMap::from_iter(groups.iter().flatten().map(|volume| (volume.node(), volume.name())));
 
     for group in &groups {
-        let mut pause = pauser.begin(&mut transfers, group);
+        let group = &transfers.runtime.block_on(current(&transfers.client, group));
+        let mut pause = pauser.begin(&transfers, group);
         for (index, volume) in group.iter().enumerate() {
-            let is_last = last[&volume.node()] == volume.name();
+            let is_last = last.get(&volume.node()).is_none_or(|name| *name == volume.name());
             let request = match pause.since() {
                 Some(since) => Request::SaveSince { volume: volume.clone(), since },
                 None => Request::Save(volume.clone()),
@@ -83,6 +116,16 @@ pub(crate) fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Resu
         }
     }
     write_line(out, &None::<Volume>)
+}
+
+/// The volumes as they are now, since one may have moved while earlier groups were copied.
+async fn current(client: &Client, group: &[Volume]) -> Vec<Volume> {
+    let mut volumes = Vec::new();
+    for listed in group {
+        let found = objects::volume(client, listed.name()).await.ok().flatten();
+        volumes.push(found.filter(|found| found.claim() == listed.claim()).unwrap_or_else(|| listed.clone()));
+    }
+    volumes
 }
 
 /// The outer error is this host's, and the inner one the node's.

@@ -13,13 +13,15 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::PodStopper;
+use crate::cluster;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim, pods_on};
 use crate::volumes::journal::{Journal, Phase, Purpose};
-use crate::volumes::model::Volume;
+use crate::volumes::locks;
+use crate::volumes::model::{self, Volume};
 use crate::volumes::moves::live::pods_to_stop;
 use crate::volumes::moves::mover;
 use crate::volumes::transfer::Transfers;
@@ -35,7 +37,7 @@ const READY_TIMEOUT: Duration = Duration::from_mins(3);
 /// The stop of one backup.
 #[derive(Default)]
 pub(crate) struct BackupStop {
-    /// The journal as it was created, and this host's lock for moves.
+    /// The journal as it was created, and the lock that shows that its backup is alive.
     held: Option<(Journal, File)>,
     /// The stopped pods that were ready.
     awaited: Vec<Pod>,
@@ -69,9 +71,13 @@ impl PodStopper for BackupStop {
                     progress.until(&text, async || ensure_replaced(client, &own, &awaited).await).await;
             }
 
-            if let Some(stored) = stored {
+            // A command may have made way for itself meanwhile.
+            if Journal::load(client).await?.is_some_and(|present| present.id == own.id)
+                && let Some(stored) = &stored
+            {
                 stored.delete(client).await.context("cannot delete the record of the stop")?;
             }
+            ensure!(stored.is_some(), "its pods were started early, for another command or after a timeout");
             replaced
         })
     }
@@ -89,7 +95,8 @@ impl BackupStop {
         let list = async || pods_to_stop(client, node, volumes).await;
         let started = Instant::now();
         let (mut journal, lock) = loop {
-            let lock = acquire(host, client).await?;
+            let _moves = acquire(host, client).await?;
+            let lock = locks::stop()?;
             let deadline = Timestamp::now() + limit + host.cluster.config.backup.node_timeout();
             let mut journal = Journal {
                 volumes: volumes.to_vec(),
@@ -133,17 +140,48 @@ impl BackupStop {
     }
 }
 
-/// Ends the stop of a backup that has died, or has outlasted its deadline.
+/// Ends the stop of a backup that has died, has outlasted its deadline, or has lost its volumes' node.
 pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Journal) -> Result<()> {
     let is_late =
         matches!(journal.purpose(), Purpose::BackupStop { deadline } if deadline < Timestamp::now());
-    let lock = mover::lock();
+    let is_alive = match journal.coordinator == host.machine.name {
+        true => locks::has_stop()?,
+        false => mover::is_attended(host, client, &journal).await?,
+    };
+    let node = client.api::<Node>().get(&Key::new("", &journal.source)).await?;
 
     // A backup that has ended since the journal was read has deleted it, so `abort` then fails before it changes anything.
-    if is_late || lock.is_ok() && !mover::is_attended(host, client, &journal).await? {
+    if is_late || !is_alive || !node.as_ref().is_some_and(cluster::is_ready) {
         let journal = abort(client, journal).await?;
         journal.delete(client).await?;
         info!(journal.coordinator, "let the pods of an interrupted backup resume");
+    }
+    Ok(())
+}
+
+/// Frees the journal for a command. A backup's stop gets `wait` to end by itself, since its node may be slow without
+/// end. After that its pods start, and the backup goes on.
+pub(crate) async fn make_way(host: &Host, client: &Client, wait: Timeout) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(wait.timeout);
+    let mut progress = Progress::new(wait);
+
+    while let Some(journal) = Journal::load(client).await?.filter(Journal::is_backup_stop) {
+        let ended = if Instant::now() < deadline {
+            progress.show("Waiting for a volume backup");
+            sleep(LOCK_INTERVAL).await;
+            end_if_abandoned(host, client, journal.clone()).await
+        } else {
+            let names = model::names(&journal.volumes);
+            progress
+                .note(&format!("Starting the pods of {names} early, so their backup may be inconsistent."));
+            async { abort(client, journal.clone()).await?.delete(client).await }.await
+        };
+
+        // The backup may have changed its journal meanwhile.
+        let present = Journal::load(client).await?;
+        if present.is_some_and(|present| present.resource_version == journal.resource_version) {
+            ended?;
+        }
     }
     Ok(())
 }
@@ -152,12 +190,10 @@ pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Jour
 async fn acquire(host: &Host, client: &Client) -> Result<File> {
     loop {
         match Journal::load(client).await? {
-            Some(journal) if matches!(journal.purpose(), Purpose::BackupStop { .. }) => {
-                _ = end_if_abandoned(host, client, journal).await
-            }
+            Some(journal) if journal.is_backup_stop() => _ = end_if_abandoned(host, client, journal).await,
             Some(journal) => bail!("{} is moving a volume, or draining a node", journal.coordinator),
             None => {
-                if let Ok(lock) = mover::lock() {
+                if let Ok(lock) = locks::moves() {
                     return Ok(lock);
                 }
             }

@@ -17,6 +17,7 @@ use crate::backups::blocking::detached;
 use crate::backups::catalog::{Name, SCHEDULED};
 use crate::cluster;
 use crate::node::host::Host;
+use crate::volumes::backup::entries;
 use crate::volumes::model::Volume;
 
 /// With an archive on two control planes, each of its volumes has a copy away from its own host.
@@ -94,7 +95,7 @@ impl Directory {
         let stored = Stored {
             hosts: vec![host.machine.name.clone()],
             is_remote: true,
-            ..Stored::new(Index::of(archive)?)
+            ..Stored::new(Index::of(archive, &entries(archive)?)?)
         };
         Ok(Self { archives: [(name, stored)].into(), now: Timestamp::now(), ..Self::default() })
     }

@@ -41,7 +41,7 @@ pub(crate) struct VolumeCopy {
 }
 
 impl Index {
-    pub(crate) fn of(archive: &Archive) -> Result<Self> {
+    pub(crate) fn of(archive: &Archive, entries: &[Entry]) -> Result<Self> {
         let copy = |entry: &Entry| {
             Some(VolumeCopy {
                 volume: entry.volume().name().to_owned(),
@@ -53,7 +53,7 @@ impl Index {
         Ok(Self {
             cluster_id: catalog::cluster_id(&archive.manifest.keys),
             bytes: archive.bytes()?,
-            copies: archive.volumes.iter().filter_map(copy).collect(),
+            copies: entries.iter().filter_map(copy).collect(),
             bucket: None,
         })
     }

@@ -4,13 +4,11 @@
 //! server with an API server's certificate, so no worker can obtain an archive.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustls::StreamOwned;
 use tracing::info;
 
 use super::index::Index;
@@ -20,7 +18,6 @@ use crate::backups::reserve::Reserve;
 use crate::files;
 use crate::node::data_links;
 use crate::node::host::Host;
-use crate::volumes::transfer::socket::Socket;
 use crate::volumes::transfer::wire::{CHUNK_BYTES, read_line, write_line};
 use crate::volumes::transfer::{self, Connection, MAX_TRANSFER_TIME, Transfers, respond, response};
 
@@ -28,8 +25,6 @@ use crate::volumes::transfer::{self, Connection, MAX_TRANSFER_TIME, Transfers, r
 pub(crate) const INVITATION: &str = "windlass.dev/archive-transfer";
 /// The file in the mirror that is being received.
 const INCOMING: &str = ".incoming";
-/// The sender only reads a file, so it has no reason to pause.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Other writers use the disk too, so its space is checked again after this many bytes.
 const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
@@ -40,9 +35,8 @@ pub(crate) fn serve(host: &Host, invitation: &str) -> Result<()> {
 
 /// Has the control plane `node` send an archive, and appends that to `file`.
 pub(crate) fn fetch(transfers: &Transfers, node: &str, name: &Name, file: &File) -> Result<()> {
-    let (socket, tls) = transfers.runtime.block_on(transfers.invite(node, INVITATION))?.into_inner();
-    let stream = StreamOwned::new(tls, Socket::new(socket.into_std()?, IDLE_TIMEOUT, MAX_TRANSFER_TIME)?);
-    receive(&mut BufReader::new(Box::new(stream)), name, file, &Reserve::of(&transfers.host)?)
+    let mut connection = transfers.open(node, INVITATION, MAX_TRANSFER_TIME)?;
+    receive(&mut connection, name, file, &Reserve::of(&transfers.host)?)
 }
 
 /// Adds an archive to this host's mirror, if the disk has room. `fill` supplies its bytes.

@@ -28,6 +28,7 @@ use crate::pki::keys::Keys;
 use crate::volumes::backup::Consistency;
 use crate::volumes::model::Volume;
 use crate::volumes::transfer::Duplex;
+use crate::volumes::transfer::pace::Pace;
 
 const INDEX_V1: &str = include_str!("../../../testdata/archive-index-v1.json");
 const HOLDINGS_V1: &str = include_str!("../../../testdata/archive-holdings-v1.json");
@@ -114,8 +115,8 @@ fn directory(up: &[&Host]) -> Directory {
 }
 
 impl Duplex for UnixStream {
-    fn set_idle_timeout(&mut self, timeout: Duration) {
-        self.set_read_timeout(Some(timeout)).unwrap();
+    fn set_limits(&mut self, pace: Pace, _: Duration) {
+        self.set_read_timeout(Some(pace.remaining())).unwrap();
     }
 }
 

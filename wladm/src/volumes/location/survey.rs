@@ -6,21 +6,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{Client, Key, ListOptions, Object};
+use client::{Client, ListOptions, Object};
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use serde_json::Value;
+use k8s_openapi::api::core::v1::Node;
 use tokio::time::{Instant, sleep};
 
 use super::report::{QUERY, REPORT, Report, annotation, ordered_volumes};
 use crate::backups::annotations::annotate;
-use crate::cluster::{self, NAMESPACE};
+use crate::cluster::{self};
 use crate::node::host::Host;
 use crate::terminal::excerpt;
+use crate::volumes::journal::{Journal, Purpose};
 use crate::volumes::model::Volume;
 
-/// The ConfigMap of the move in progress.
-pub(crate) const MOVE_JOURNAL: &str = "windlass-volume-move";
 /// How long a Ready node's agent has for its report.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,6 +34,8 @@ pub(crate) struct Survey {
     pub reports: BTreeMap<String, Result<Report, Silence>>,
     /// The volumes that were being created, deleted or moved meanwhile, so that the disks may rightly differ.
     pub changing: BTreeSet<String>,
+    /// The volumes of moves whose outcome is decided, and which a node has yet to complete.
+    pub deferred: BTreeSet<String>,
 }
 
 /// Why it is unknown what a node holds.
@@ -84,13 +84,16 @@ impl Survey {
     /// Uses the reports that the Nodes have. They may be out of a backup, and so are only a reason to look.
     pub(crate) async fn read(host: &Host, client: &Client) -> Result<Self> {
         let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
-        let mut changing = moving_volumes(client).await?;
+        // A backup's stop changes no disk.
+        let mut changing =
+            names(&Journal::load(client).await?.filter(|journal| journal.purpose() == Purpose::Move));
+        let deferred = names(&Journal::list_deferred(client).await?);
         let volumes = Volume::list_all(client).await?;
 
         let is_new = |name: &&str| volumes.iter().all(|volume| volume.name() != *name);
         changing.extend(nodes.iter().flat_map(ordered_volumes).filter(is_new).map(str::to_owned));
         let reports = nodes.iter().map(|node| (node.name().to_owned(), current_report(node))).collect();
-        Ok(Self { directory: host.volume_directory(), volumes, reports, changing })
+        Ok(Self { directory: host.volume_directory(), volumes, reports, changing, deferred })
     }
 
     pub(crate) fn volume(&self, name: &str) -> Option<&Volume> {
@@ -153,14 +156,6 @@ pub(super) fn current_report(node: &Node) -> Result<Report, Silence> {
     }
 }
 
-async fn moving_volumes(client: &Client) -> Result<BTreeSet<String>> {
-    let journal = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, MOVE_JOURNAL)).await?;
-
-    let mut names = BTreeSet::new();
-    for text in journal.and_then(|map| map.data).unwrap_or_default().values() {
-        let json: Value = serde_json::from_str(text)?;
-        let volumes = json["volumes"].as_array().into_iter().flatten();
-        names.extend(volumes.filter_map(|volume| volume["metadata"]["name"].as_str()).map(str::to_owned));
-    }
-    Ok(names)
+fn names<'a>(journals: impl IntoIterator<Item = &'a Journal>) -> BTreeSet<String> {
+    journals.into_iter().flat_map(|journal| &journal.volumes).map(|volume| volume.name().to_owned()).collect()
 }

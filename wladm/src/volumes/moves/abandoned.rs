@@ -1,61 +1,43 @@
-//! A control plane's tasks that end a move whose command has died, and follow the moves that a restore has forgotten,
-//! so that no pod waits for an administrator.
+//! A control plane's tasks that end the moves and stops whose commands have died or given up, so that no pod waits for
+//! an administrator.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use client::{Client, ListOptions, Target};
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
+use k8s_openapi::api::core::v1::ConfigMap;
 use process::Drain;
-use tracing::info;
+use tracing::{debug, info, warn};
 
+use super::coordinator;
+use super::live::Live;
 use super::mover::{self, Mover};
 use crate::backups::blocking::detached;
 use crate::cluster::NAMESPACE;
+use crate::cluster::watch::next_change;
+use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::task::{HostWatch, spawn_restarting};
 use crate::volumes::backup::stop;
-use crate::volumes::journal::{self, Journal, Purpose};
-use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
-use crate::volumes::model::UNVERIFIED;
-use crate::volumes::recover::repair::{self, Repairer};
+use crate::volumes::journal::{self, DEFERRED, Journal};
+use crate::volumes::locks;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
+const DEFERRED_INTERVAL: Duration = Duration::from_secs(5);
+/// Ending a move waits for no pod.
+const NO_WAIT: Timeout = Timeout { timeout: 0 };
 
 pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
-    spawn_restarting(drain, "volume-verify", {
+    spawn_restarting(drain, "deferred-moves", {
         let client = client.clone();
         let current = current.clone();
-        move || verify(client.clone(), current.clone())
+        move || watch_deferred(client.clone(), current.clone())
     });
 
     let client = client.clone();
     let current = current.clone();
     spawn_restarting(drain, "volume-move", move || watch(client.clone(), current.clone()));
-}
-
-/// Polls the nodes' reports for as long as a volume is unverified, since its nodes may return days after the restore.
-async fn verify(client: Client, current: HostWatch) -> Result<()> {
-    let options = ListOptions { labels: UNVERIFIED.to_owned(), ..ListOptions::default() };
-    let volumes = Target::of::<PersistentVolume>();
-    crate::cluster::watch::next_change(&mut client.watch(&volumes, &options).await?).await?;
-
-    while !client.list(&volumes, &options).await?.items.is_empty() {
-        let host = current.borrow().clone();
-        if repair::has_work(&Survey::read(&host, &client).await?) {
-            let repair = async move || {
-                let client = host.connect().await?;
-                // A command may be at work.
-                let Ok(repairer) = Repairer::open(&host, &client) else { return Ok(()) };
-                repairer.run(RESPONSE_TIMEOUT, |line| info!("{line}")).await.map(drop)
-            };
-            detached(move || crate::block_on(repair())).await?;
-        }
-        tokio::time::sleep(VERIFY_INTERVAL).await;
-    }
-    Ok(())
 }
 
 async fn watch(client: Client, current: HostWatch) -> Result<()> {
@@ -65,21 +47,58 @@ async fn watch(client: Client, current: HostWatch) -> Result<()> {
     while events.next().await.transpose()?.is_some() {
         while let Some(journal) = Journal::load(&client).await? {
             let host = current.borrow().clone();
-            if matches!(journal.purpose(), Purpose::BackupStop { .. }) {
-                // This needs no port, which the next backup may hold.
+            if journal.is_backup_stop() {
                 stop::end_if_abandoned(&host, &client, journal).await?;
             } else if !mover::is_attended(&host, &client, &journal).await?
-                && let Ok(lock) = mover::lock()
+                && let Ok(lock) = locks::moves()
             {
                 let end = async move || {
-                    // Ending a move waits for no pod.
-                    Mover::with_lock(&host, &host.connect().await?, Timeout { timeout: 0 }, lock)
-                        .await
-                        .map(drop)
+                    Mover::with_lock(&host, &host.connect().await?, NO_WAIT, lock).await.map(drop)
                 };
                 detached(move || crate::block_on(end())).await?;
             }
             tokio::time::sleep(INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Polls for as long as a move is deferred. This takes no lock, since its node may never respond.
+async fn watch_deferred(client: Client, current: HostWatch) -> Result<()> {
+    let options = ListOptions { labels: DEFERRED.to_owned(), ..ListOptions::default() };
+    let mut events = client.watch(&Target::of::<ConfigMap>().in_namespace(NAMESPACE), &options).await?;
+    while next_change(&mut events).await?.is_some() {
+        while !Journal::list_deferred(&client).await?.is_empty() {
+            let host = current.borrow().clone();
+            detached(move || crate::block_on(end_deferred(&host))).await?;
+            tokio::time::sleep(DEFERRED_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn end_deferred(host: &Host) -> Result<()> {
+    let client = host.connect().await?;
+    let live = Live::new(host, &client, NO_WAIT);
+
+    for listed in Journal::list_deferred(&client).await? {
+        // An earlier move's node may have taken long, and the user may have chosen other data meanwhile.
+        let current = Journal::list_deferred(&client).await?.into_iter().find(|other| other.id == listed.id);
+        let Some(mut journal) = current else { continue };
+        if mover::is_attended(host, &client, &journal).await?
+            || Journal::is_moving_on(&client, &[&journal.source, &journal.target]).await?
+        {
+            continue;
+        }
+
+        let end = async {
+            coordinator::publish(&live, &mut journal).await?;
+            coordinator::clean_up(&live, &journal).await
+        };
+        match end.await {
+            Ok(None) => info!(journal.source, journal.target, "ended a deferred move"),
+            Ok(Some(loss)) => warn!("{loss}"),
+            Err(error) => debug!("cannot end a deferred move yet: {error:#}"),
         }
     }
     Ok(())

@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
-use tokio::io::{AsyncWriteExt, copy, sink, split};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink, split};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify};
 use tokio_rustls::client::TlsStream;
@@ -18,7 +18,7 @@ use super::rsync::{self, Pass, Role};
 use super::steps::{self, Place};
 use crate::backups::blocking::detached;
 use crate::node::host::Host;
-use crate::volumes::transfer::{self, PORT};
+use crate::volumes::transfer::invitation::{self, PORT};
 
 const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ static SUPERSEDED: Notify = Notify::const_new();
 /// Blocks. The request has a runtime of its own, so it may block too, and does not slow the API load balancer.
 pub(crate) fn serve(host: &Host, invitation: &str) -> Result<()> {
     crate::block_on(async {
-        let mut stream = transfer::dial_async(host, invitation).await?;
+        let mut stream = invitation::dial(host, invitation).await?;
         process::keep_alive(stream.get_ref().0)?;
         let request: Request = serde_json::from_slice(&read_frame(&mut stream).await?)?;
         let result = execute(host, &request, &mut stream).await;
@@ -56,7 +56,12 @@ async fn execute(host: &Host, request: &Request, stream: &mut TlsStream<TcpStrea
         Operation::CheckTarget(usage) => disk.check_target(usage)?,
         Operation::Step(step) => {
             SUPERSEDED.notify_waiters();
-            let _turn = TURN.lock().await;
+            // Otherwise each repetition of a step that is stuck would take one more of the agent's threads.
+            let _turn = tokio::select! {
+                biased;
+                turn = TURN.lock() => turn,
+                _ = stream.read_u8() => bail!("the control plane has stopped waiting"),
+            };
             disk.step(step)?;
         }
         Operation::Transfer { role: Role::Sender, pass, compress } => {

@@ -1,5 +1,5 @@
 //! The order of a move: [`copy`], [`publish`] and [`clean_up`]. After any failure or crash, the last two run again from
-//! the stored journal, and finish or undo the move.
+//! the stored journal, and finish or undo the move. If a node keeps them from that, [`defer`] frees the other nodes.
 
 use anyhow::{Context, Result, ensure};
 use api::local_volume::MOVING_TO;
@@ -16,6 +16,8 @@ pub(super) trait Cluster {
     /// Fails if the stored journal has changed.
     async fn save(&self, journal: &mut Journal) -> Result<()>;
     async fn forget(&self, journal: &Journal) -> Result<()>;
+    /// Turns the stored journal into a deferred one. Fails if it has changed.
+    async fn defer(&self, journal: &Journal) -> Result<()>;
     async fn node(&self, name: &str) -> Result<Option<Node>>;
     async fn volume(&self, name: &str) -> Result<Option<Volume>>;
     /// Sets or removes the annotation that makes new pods of the volume wait.
@@ -71,12 +73,27 @@ pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Re
             let step = Step::Install { must_exist: present.is_some() };
             installed = cluster.step(journal, node, volume, step).await;
         }
-        // Also after a failure: the pods of a volume that was never fenced need no agent.
-        if let Some(present) = present {
+        // Also after a failure: the pods of a volume that was never fenced need no agent. A deferred move has removed
+        // its marks, so any mark is another's.
+        if let Some(present) = present.filter(|_| !journal.is_deferred) {
             cluster.mark(&present, None).await?;
         }
     }
     installed
+}
+
+/// Leaves the rest of a move to the agents, after [`publish`] or [`clean_up`] has failed. Fails while it has no outcome.
+pub(super) async fn defer(cluster: &impl Cluster, journal: &mut Journal) -> Result<()> {
+    ensure!(matches!(journal.phase, Phase::Aborted | Phase::Switched), "the move has no outcome yet");
+    // The failure may have been that of storing the outcome.
+    cluster.save(journal).await?;
+
+    for volume in &journal.volumes {
+        if let Some(present) = cluster.volume(volume.name()).await? {
+            cluster.mark(&present, None).await?;
+        }
+    }
+    cluster.defer(journal).await
 }
 
 /// Deletes the copies that [`publish`] did not choose, and ends the move. If the chosen node has left the cluster they
@@ -103,25 +120,31 @@ pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Resul
     }))
 }
 
-/// Points the PersistentVolumes at the target, or back at the source if the target was removed. Both are safe until
-/// the result is stored, because neither node has installed its copy.
+/// Points the PersistentVolumes at the target, or back at the source if the target fails or was removed. Both are safe
+/// until the result is stored, because neither node has installed its copy.
 async fn switch(cluster: &impl Cluster, journal: &mut Journal) -> Result<Phase> {
-    let Some(target) = cluster.node(&journal.target).await? else {
-        let mut source = cluster.node(&journal.source).await?.unwrap_or_default();
-        source.metadata.name = Some(journal.source.clone());
-        replace_volumes(cluster, journal, &source).await?;
-        return Ok(Phase::Aborted);
-    };
-    confirm(cluster, journal).await?;
-    replace_volumes(cluster, journal, &target).await?;
-    // The target may have been lost meanwhile.
-    confirm(cluster, journal).await?;
-    Ok(Phase::Switched)
+    if let Some(target) = cluster.node(&journal.target).await? {
+        let mut confirmed = confirm(cluster, journal, target.name()).await;
+        if confirmed.is_ok() {
+            replace_volumes(cluster, journal, &target).await?;
+            // The target may have been lost meanwhile.
+            confirmed = confirm(cluster, journal, target.name()).await;
+        }
+        let Err(error) = confirmed else { return Ok(Phase::Switched) };
+
+        // The way back gives up the target's copy, which may be the only one.
+        confirm(cluster, journal, &journal.source).await.or(Err(error))?;
+    }
+
+    let mut source = cluster.node(&journal.source).await?.unwrap_or_default();
+    source.metadata.name = Some(journal.source.clone());
+    replace_volumes(cluster, journal, &source).await?;
+    Ok(Phase::Aborted)
 }
 
-async fn confirm(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
+async fn confirm(cluster: &impl Cluster, journal: &Journal, node: &str) -> Result<()> {
     for volume in &journal.volumes {
-        cluster.step(journal, &journal.target, volume, Step::Confirm).await?;
+        cluster.step(journal, node, volume, Step::Confirm).await?;
     }
     Ok(())
 }

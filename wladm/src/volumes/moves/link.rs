@@ -12,13 +12,14 @@ use anyhow::{Context, Result};
 use process::tls;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink, split};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tracing::info;
 
 use super::protocol::{HEADER_BYTES, SENT_DIRECTLY, read_frame, write_frame};
 use super::rsync::Pass;
+use crate::volumes::transfer::invitation;
 
 const BUFFER_BYTES: usize = 128 << 10;
 const REPORT_BYTES: usize = 1 << 20;
@@ -45,9 +46,9 @@ struct Offer {
     key: String,
 }
 
-/// The target's end. The port is taken on a coordinator, whose relay adds no network hop.
+/// The target's end. If its port is taken, the data is relayed.
 pub(super) async fn accept(relay: &mut impl Relay, address: SocketAddr) -> Result<Option<Direct>> {
-    let listener = TcpListener::bind(address).await;
+    let listener = invitation::listen(address);
     let key = crate::pki::new_key()?;
     let certificate = rcgen::CertificateParams::new([SERVER_NAME.to_owned()])?.self_signed(&key)?.pem();
     let key = key.serialize_pem();

@@ -10,12 +10,14 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::Mutex;
 
 use super::coordinator::Cluster;
-use super::protocol::{self, Operation, Request};
+use super::limits::Limits;
+use super::protocol::{self, Operation, Request, Usage};
 use super::rsync::{Pass, Role};
 use super::steps::Step;
 use crate::backups::space;
 use crate::cluster::eviction::budgets::Pace;
 use crate::cluster::eviction::{self, GracePeriod};
+use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::inventory::{Inventory, ensure_predecessors_ready, ensure_replaceable, pods_on};
 use crate::volumes::journal::Journal;
@@ -25,6 +27,8 @@ use crate::volumes::placement::{self, Trials};
 use crate::volumes::transfer::Transfers;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// A shorter `--timeout` is meant for pods, and would give up a node that is only busy.
+const MIN_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Live {
     pub client: Client,
@@ -33,8 +37,8 @@ pub(super) struct Live {
     pub timeout: Timeout,
     pub grace: GracePeriod,
     pub stopped: Cell<Option<Stopped>>,
-    /// Whether the files of the current move are mostly holes.
-    pub is_sparse: Cell<bool>,
+    /// What the volumes of the current move occupy.
+    pub(super) usage: Cell<Usage>,
 }
 
 /// The pods that a move has evicted, as they were before.
@@ -52,6 +56,23 @@ pub(crate) async fn pods_to_stop(client: &Client, node: &str, volumes: &[Volume]
 }
 
 impl Live {
+    pub(super) fn new(host: &Host, client: &Client, timeout: Timeout) -> Self {
+        let node_timeout = Duration::from_secs(timeout.timeout).max(MIN_NODE_TIMEOUT);
+        Self {
+            client: client.clone(),
+            transfers: Transfers::new(host, client.clone(), node_timeout),
+            progress: Progress::new(timeout).into(),
+            timeout,
+            grace: GracePeriod::OfPod,
+            stopped: Cell::default(),
+            usage: Cell::default(),
+        }
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        Limits { timeout: self.transfers.timeout, usage: self.usage.get() }
+    }
+
     /// Waits until all pods of the volumes may be evicted at once, and would be replaced.
     pub(super) async fn ensure_can_stop(&self, source: &str, volumes: &[Volume]) -> Result<()> {
         let list = async || pods_to_stop(&self.client, source, volumes).await;
@@ -77,6 +98,10 @@ impl Cluster for Live {
 
     async fn forget(&self, journal: &Journal) -> Result<()> {
         journal.delete(&self.client).await
+    }
+
+    async fn defer(&self, journal: &Journal) -> Result<()> {
+        journal.defer(&self.client).await
     }
 
     async fn node(&self, name: &str) -> Result<Option<Node>> {
@@ -117,12 +142,20 @@ impl Cluster for Live {
     }
 
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {
-        protocol::call(&self.transfers, node, Request::of_move(journal, node, volume, Operation::Step(step)))
-            .await
+        let request = Request::of_move(journal, node, volume, Operation::Step(step));
+        let limit = self.limits().step(step, node == journal.source);
+        let result = protocol::call(&self.transfers, node, request, limit).await;
+
+        // The coordinator then undoes the move, which is no error.
+        if let (Step::Confirm, Err(error)) = (step, &result) {
+            self.progress.lock().await.note(&format!("{node} does not confirm its copy: {error:#}"));
+        }
+        result
     }
 
     async fn transfer(&self, journal: &Journal, volume: &Volume, pass: Pass) -> Result<()> {
-        let compress = volume.is_sized() || self.is_sparse.get();
+        let usage = self.usage.get();
+        let compress = volume.is_sized() || usage.apparent_bytes / 2 > usage.bytes;
         let ends =
             [(&*journal.source, Role::Sender), (&*journal.target, Role::Receiver)].map(|(node, role)| {
                 (node, Request::of_move(journal, node, volume, Operation::Transfer { role, pass, compress }))
@@ -136,7 +169,7 @@ impl Cluster for Live {
             }
         };
         tokio::select! {
-            result = protocol::connect(&self.transfers, ends, &bytes) => result,
+            result = protocol::connect(&self.transfers, ends, self.limits().pass(pass, compress), &bytes) => result,
             never = report => never,
         }
     }

@@ -14,6 +14,7 @@ pub(super) mod steps;
 
 mod coordinator;
 pub(crate) mod disk;
+mod limits;
 mod link;
 mod rsync;
 #[cfg(test)]

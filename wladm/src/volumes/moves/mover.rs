@@ -16,15 +16,15 @@ use crate::cluster::{self, eviction};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
-use crate::volumes::inventory::{Inventory, is_transient, pods_on, unfinished_move, uses_any};
+use crate::volumes::backup::stop;
+use crate::volumes::inventory::{Inventory, is_transient, pods_on, uses_any};
 use crate::volumes::journal::{Journal, Phase};
+use crate::volumes::locks;
 use crate::volumes::model::Volume;
 use crate::volumes::objects;
 use crate::volumes::placement::{self, Rehearsal, Trials};
-use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 use crate::volumes::workload::{controller_of, owner, still_wanted};
 
-const LOCK: &str = "/run/windlass/volume-move.lock";
 /// An operator that has created no pod after so long is taken not to want one.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 const UNFINISHED: &str = "the move is unfinished, and the agent keeps trying. If a node is lost for good, run \
@@ -36,15 +36,6 @@ pub(crate) struct Mover {
     _lock: File,
 }
 
-/// Fails while a command or the agent of this host moves volumes.
-pub(crate) fn lock() -> Result<File> {
-    let file = File::create(LOCK).with_context(|| format!("cannot open {LOCK}"))?;
-    file.try_lock()
-        .ok()
-        .context("this host is moving or backing up another volume: see `wladm volume list`")?;
-    Ok(file)
-}
-
 /// Whether another control plane, which is up, is responsible for the move.
 pub(crate) async fn is_attended(host: &Host, client: &Client, journal: &Journal) -> Result<bool> {
     let node = client.api::<Node>().get(&Key::new("", &journal.coordinator)).await?;
@@ -54,7 +45,7 @@ pub(crate) async fn is_attended(host: &Host, client: &Client, journal: &Journal)
         && node.as_ref().is_some_and(cluster::is_ready))
 }
 
-/// Checks a drain that moves no volume. It needs no [`Mover`], whose port a volume backup may hold.
+/// Checks a drain that moves no volume.
 pub(crate) async fn check_evictions(
     host: &Host,
     client: &Client,
@@ -66,11 +57,16 @@ pub(crate) async fn check_evictions(
         return Ok(());
     }
 
-    let acquire = async || match unfinished_move(client, None).await? {
-        Some(unfinished) => bail!("{unfinished}: {UNFINISHED}"),
-        None => lock(),
+    let acquire = async || {
+        let lock = locks::moves()?;
+        match Journal::load(client).await?.filter(|journal| !journal.is_backup_stop()) {
+            Some(journal) => bail!("{journal}: {UNFINISHED}"),
+            None => Ok(lock),
+        }
     };
     let _lock = Progress::new(timeout).until("Checking for a volume move", acquire).await?;
+    stop::make_way(host, client, timeout).await?;
+
     Rehearsal { host, client, source, timeout }.check_pods(&Inventory::read(client).await?, pods, &[]).await
 }
 
@@ -114,11 +110,14 @@ pub(crate) async fn ensure_replaced(
 impl Mover {
     /// Waits for this host's other moves, and finishes or undoes an interrupted one.
     pub(crate) async fn open(host: &Host, client: &Client, timeout: Timeout) -> Result<Self> {
-        let held = match lock() {
-            Ok(held) => held,
-            Err(_) => Progress::new(timeout).until("Waiting for another move", async || lock()).await?,
+        let lock = match locks::moves() {
+            Ok(lock) => lock,
+            Err(_) => {
+                Progress::new(timeout).until("Waiting for another move", async || locks::moves()).await?
+            }
         };
-        Self::with_lock(host, client, timeout, held).await
+        stop::make_way(host, client, timeout).await?;
+        Self::with_lock(host, client, timeout, lock).await
     }
 
     /// Sets the grace period of the pods that the moves stop.
@@ -133,29 +132,24 @@ impl Mover {
         timeout: Timeout,
         lock: File,
     ) -> Result<Self> {
-        let transfers = Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await?;
-        let progress = Progress::new(timeout).into();
-        let mover = Self {
-            live: Live {
-                client: client.clone(),
-                transfers,
-                progress,
-                timeout,
-                grace: eviction::GracePeriod::OfPod,
-                stopped: None.into(),
-                is_sparse: false.into(),
-            },
-            _lock: lock,
-        };
-        if let Some(mut journal) = Journal::load(client).await? {
-            let Journal { source, target, .. } = &journal;
+        let mover = Self { live: Live::new(host, client, timeout), _lock: lock };
+        let Some(mut journal) = Journal::load(client).await? else { return Ok(mover) };
+        let is_abandoned = !journal.is_backup_stop() && !is_attended(host, client, &journal).await?;
+        ensure!(is_abandoned, "{journal}: wait for that");
 
-            ensure!(!is_attended(host, client, &journal).await?, "{journal}: wait for that");
-            mover.live.show(&format!("Ending an interrupted move from {source} to {target}")).await;
-            journal.coordinator.clone_from(&host.machine.name);
-            journal.save(client).await?;
-            coordinator::publish(&mover.live, &mut journal).await.context(UNFINISHED)?;
-            mover.clean_up(&journal).await?;
+        let Journal { source, target, .. } = &journal;
+        mover.live.show(&format!("Ending an interrupted move from {source} to {target}")).await;
+        journal.coordinator.clone_from(&host.machine.name);
+        journal.save(client).await?;
+
+        let mut ended = mover.publish(&mut journal).await;
+        if ended.is_ok() {
+            ended = mover.clean_up(&mut journal).await;
+        }
+        if let Err(error) = ended {
+            // A move that is deferred holds up no other.
+            ensure!(Journal::load(client).await?.is_none(), error);
+            mover.live.progress.lock().await.note(&format!("Warning: {error:#}"));
         }
         Ok(mover)
     }
@@ -168,7 +162,7 @@ impl Mover {
         let (planned, usage) =
             self.plan(inventory, volumes, to).await.with_context(|| format!("cannot move {names}"))?;
         let Journal { id, source, target, volumes, .. } = planned.clone();
-        live.is_sparse.set(usage.apparent_bytes / 2 > usage.bytes);
+        live.usage.set(usage);
         live.progress
             .lock()
             .await
@@ -188,9 +182,9 @@ impl Mover {
         if let Err(error) = &copied {
             live.progress.lock().await.note(&format!("The copy failed: {error:#}"));
         }
-        coordinator::publish(live, &mut journal).await.context(UNFINISHED)?;
+        self.publish(&mut journal).await?;
         if journal.phase == Phase::Aborted {
-            self.clean_up(&journal).await?;
+            self.clean_up(&mut journal).await?;
             bail!("the move was undone, and {names} stays on {source}");
         }
 
@@ -198,7 +192,7 @@ impl Mover {
         let started =
             self.wait_for_pods(stopped.as_ref().map_or(&[], |stopped| &stopped.pods), &journal).await;
         let stopped = stopped.map(|stopped| stopped.since.elapsed().as_secs_f64());
-        self.clean_up(&journal).await?;
+        self.clean_up(&mut journal).await?;
         started.with_context(|| format!("{names} is on {target} now"))?;
         let pause =
             stopped.map(|seconds| format!(" The pods were stopped for {seconds:.1} s.")).unwrap_or_default();
@@ -249,7 +243,8 @@ impl Mover {
                 "{} is ephemeral or terminating: stopping its pod would delete it",
                 volume.label()
             );
-            let usage: Usage = call(transfers, source, Request::new(volume, Operation::CheckSource)).await?;
+            let request = Request::new(volume, Operation::CheckSource);
+            let usage: Usage = call(transfers, source, request, self.live.limits().measure(volume)).await?;
             total.bytes = total.bytes.saturating_add(usage.bytes);
             total.apparent_bytes = total.apparent_bytes.saturating_add(usage.apparent_bytes);
             total.inodes = total.inodes.saturating_add(usage.inodes);
@@ -262,7 +257,7 @@ impl Mover {
             for volume in &volumes {
                 let path = journal.directory.join(volume.name());
                 let request = Request { path, ..Request::new(volume, Operation::CheckTarget(total)) };
-                call::<()>(transfers, target, request).await?;
+                call::<()>(transfers, target, request, transfers.timeout).await?;
             }
             Ok(())
         };
@@ -291,13 +286,28 @@ impl Mover {
         self.live.progress.lock().await.until(&format!("Starting the pods on {target}"), check).await
     }
 
-    async fn clean_up(&self, journal: &Journal) -> Result<()> {
+    async fn publish(&self, journal: &mut Journal) -> Result<()> {
+        let published = coordinator::publish(&self.live, journal).await;
+        self.defer_if_failed(journal, published).await.context(UNFINISHED)
+    }
+
+    async fn clean_up(&self, journal: &mut Journal) -> Result<()> {
         self.live.show("Deleting the unused copy").await;
-        let node = if journal.phase == Phase::Aborted { &journal.source } else { &journal.target };
         let cleaned = coordinator::clean_up(&self.live, journal).await;
+        let cleaned = self.defer_if_failed(journal, cleaned).await;
+
+        let node = if journal.phase == Phase::Aborted { &journal.source } else { &journal.target };
         match cleaned.with_context(|| format!("the data is usable on {node}, but {UNFINISHED}"))? {
             Some(loss) => bail!(loss),
             None => Ok(()),
         }
+    }
+
+    async fn defer_if_failed<T>(&self, journal: &mut Journal, result: Result<T>) -> Result<T> {
+        if result.is_err() {
+            // If this fails too, the journal stays, and an agent repeats both.
+            _ = coordinator::defer(&self.live, journal).await;
+        }
+        result
     }
 }

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::Key;
+use futures_util::future::try_join;
 use k8s_openapi::api::core::v1::Node;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::rsync::{Pass, Role};
@@ -22,12 +24,14 @@ use crate::cluster;
 use crate::terminal::excerpt;
 use crate::volumes::journal::Journal;
 use crate::volumes::model::Volume;
+use crate::volumes::transfer::pace::Pace;
 use crate::volumes::transfer::{MOVE_INVITATION, Transfers};
 
 pub(super) const HEADER_BYTES: usize = size_of::<u32>();
 /// Set in the length of a frame that only reports progress, since its data has bypassed the coordinator.
 pub(super) const SENT_DIRECTLY: u32 = 1 << 31;
 const MAX_FRAME_BYTES: usize = 4 << 20;
+const PACE_INTERVAL: Duration = Duration::from_secs(1);
 const READY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
@@ -91,31 +95,47 @@ impl Request {
 
 /// The bytes that a local volume's files occupy.
 pub(crate) async fn used_bytes(transfers: &Transfers, volume: &Volume) -> Result<u64> {
-    call(transfers, volume.node().unwrap_or_default(), Request::new(volume, Operation::Measure)).await
+    let request = Request::new(volume, Operation::Measure);
+    call(transfers, volume.node().unwrap_or_default(), request, transfers.timeout).await
 }
 
+/// A request that exceeds `limit` may still take effect.
 pub(crate) async fn call<T: DeserializeOwned>(
     transfers: &Transfers,
     node: &str,
     request: Request,
+    limit: Duration,
 ) -> Result<T> {
     let stream = open(transfers, node, &request).await?;
-    relay(transfers, node, stream, tokio::io::sink(), &Cell::default()).await?
+    let bytes = Cell::default();
+
+    match timeout(limit, relay(transfers, node, stream, tokio::io::sink(), &bytes)).await {
+        Ok(result) => result?,
+        Err(_) => Err(transfers.give_up(node, anyhow!("the agent of {node} did not respond in {limit:.0?}"))),
+    }
 }
 
 /// Connects the rsync processes of two nodes, and counts the bytes between them.
 pub(super) async fn connect(
     transfers: &Transfers,
     ends: [(&str, Request); 2],
+    pace: Pace,
     bytes: &Cell<u64>,
 ) -> Result<()> {
     let [(source, send), (target, receive)] = ends;
     let (from_source, to_source) = split(open(transfers, source, &send).await?);
     let (from_target, to_target) = split(open(transfers, target, &receive).await?);
-    let results = tokio::try_join!(
+
+    let exchange = try_join(
         relay::<()>(transfers, source, from_source, to_target, bytes),
         relay::<()>(transfers, target, from_target, to_source, bytes),
     );
+    let results = tokio::select! {
+        results = exchange => results,
+        () = stall(pace, bytes) => {
+            bail!("the transfer from {source} to {target} has stalled. If a disk is only slow, raise --timeout")
+        }
+    };
     match results? {
         // Either may be the cause of the other.
         (Err(sent), Err(received)) => bail!("{received}; {sent}"),
@@ -140,13 +160,23 @@ pub(super) async fn forward(
     bytes: &Cell<u64>,
 ) -> Result<()> {
     while let length @ 1.. = input.read_u32().await? {
-        bytes.set(bytes.get() + u64::from(length & !SENT_DIRECTLY));
+        bytes.set(bytes.get().saturating_add(u64::from(length & !SENT_DIRECTLY)));
         if length & SENT_DIRECTLY == 0 {
             let data = read_data(input, length as usize).await?;
             out.write_all(&data).await.and(out.flush().await).context("cannot write to the other node")?;
         }
     }
     Ok(out.shutdown().await?)
+}
+
+/// Returns once `bytes` no longer keeps the pace.
+async fn stall(mut pace: Pace, bytes: &Cell<u64>) {
+    let mut counted = 0;
+    while !pace.remaining().is_zero() {
+        sleep(PACE_INTERVAL).await;
+        pace.record(PACE_INTERVAL, bytes.get() - counted);
+        counted = bytes.get();
+    }
 }
 
 async fn read_data(input: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Vec<u8>> {
@@ -158,9 +188,9 @@ async fn read_data(input: &mut (impl AsyncRead + Unpin), length: usize) -> Resul
 
 async fn open(transfers: &Transfers, node: &str, request: &Request) -> Result<TlsStream<TcpStream>> {
     let mut stream = transfers.invite(node, MOVE_INVITATION).await?;
-    // rsync may be silent for hours while it reads a large file, so only the kernel can tell that a peer is gone.
-    process::keep_alive(stream.get_ref().0)?;
-    write_frame(&mut stream, &serde_json::to_vec(request)?).await?;
+    let json = serde_json::to_vec(request)?;
+    let sent = timeout(transfers.timeout, write_frame(&mut stream, &json)).await;
+    sent.map_err(|_| transfers.give_up(node, anyhow!("the agent of {node} reads no request")))??;
     Ok(stream)
 }
 
@@ -181,7 +211,7 @@ async fn relay<T: DeserializeOwned>(
     };
     let unready = async {
         loop {
-            tokio::time::sleep(READY_INTERVAL).await;
+            sleep(READY_INTERVAL).await;
             let found = transfers.client.api::<Node>().get(&Key::new("", node)).await;
             if found.is_ok_and(|found| !found.as_ref().is_some_and(cluster::is_ready)) {
                 break;
@@ -191,5 +221,40 @@ async fn relay<T: DeserializeOwned>(
     tokio::select! {
         result = exchange => result,
         () = unready => bail!("the node {node} is no longer Ready"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{duplex, sink};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// The seconds after which a transfer of 100 MiB stalls whose agent reports `reported` bytes each second.
+    async fn stalls_after(reported: u32) -> u64 {
+        let (mut agent, mut coordinator) = duplex(64);
+        let report = async {
+            loop {
+                agent.write_u32(SENT_DIRECTLY | reported).await.unwrap();
+                sleep(PACE_INTERVAL).await;
+            }
+        };
+
+        let bytes = Cell::new(0);
+        let started = Instant::now();
+        tokio::select! {
+            () = stall(Pace::at_least(16 << 10, Duration::from_mins(1)).up_to(100 << 20), &bytes) => {}
+            result = forward(&mut coordinator, sink(), &bytes) => panic!("{result:?}"),
+            () = report => {}
+        }
+        started.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_empty_nor_endless_reports_keep_a_transfer_alive() {
+        assert_eq!(stalls_after(0).await, 60);
+        assert_eq!(stalls_after(1 << 30).await, 61);
+        assert!(stalls_after(64 << 10).await > 1600, "a slow link carries the whole volume");
     }
 }

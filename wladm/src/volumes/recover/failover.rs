@@ -22,8 +22,9 @@ use crate::cluster::{self, eviction};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::backup::Entry;
-use crate::volumes::inventory::{Inventory, is_transient, node_of, pods_on, unfinished_move, uses, uses_any};
-use crate::volumes::journal::{Journal, Purpose};
+use crate::volumes::backup::stop;
+use crate::volumes::inventory::{Inventory, is_transient, node_of, pods_on, uses, uses_any};
+use crate::volumes::journal::Journal;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::{UNVERIFIED, Volume};
 use crate::volumes::moves::mover::{Mover, ensure_replaced};
@@ -33,6 +34,8 @@ use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 /// How long the pods of one volume have to take their node's capacity, before the next volume is placed regardless.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A recovery ends an outage, so it takes precedence over a backup.
+const NO_WAIT: Timeout = Timeout { timeout: 0 };
 
 /// The volumes that a lost host has, or had.
 pub(crate) struct Stranded {
@@ -66,8 +69,13 @@ pub(crate) struct Failover<'a> {
 
 impl Stranded {
     /// Fails unless the node `lost` is down or removed.
-    pub(crate) async fn find(host: &Host, client: &Client, lost: &str) -> Result<Self> {
+    pub(crate) async fn find(host: &Host, client: &Client, lost: &str, timeout: Timeout) -> Result<Self> {
         ensure_down(client, lost).await?;
+        // The host may have died in the middle of a move.
+        if Journal::load(client).await?.is_some_and(|journal| !journal.is_backup_stop()) {
+            drop(Mover::open(host, client, timeout).await?);
+        }
+
         let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
         let inventory = Inventory::read(client).await?;
 
@@ -99,7 +107,7 @@ impl Stranded {
 }
 
 impl<'a> Failover<'a> {
-    /// Waits for this host's moves and volume backups, and ends an interrupted move.
+    /// Waits for this host's moves.
     pub(crate) fn open(
         host: &'a Host,
         client: &'a Client,
@@ -108,23 +116,8 @@ impl<'a> Failover<'a> {
         timeout: Timeout,
     ) -> Result<Self> {
         let (repairer, transfers) = runtime.block_on(async {
-            if Journal::load(client)
-                .await?
-                .is_some_and(|journal| !matches!(journal.purpose(), Purpose::BackupStop { .. }))
-            {
-                drop(Mover::open(host, client, timeout).await?);
-            }
-            await_journal(client, timeout).await?;
-
-            let mut progress = Progress::new(timeout);
-            let listen = async || Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await;
-            let transfers = match listen().await {
-                Ok(transfers) => transfers,
-                Err(_) => progress.until("Waiting for this host's volume backup", listen).await?,
-            };
-            // Only now, since a backup that has the port may need this lock to go on.
-            let repairer = Repairer::wait(host, client, &mut progress).await?;
-            anyhow::Ok((repairer, transfers))
+            let repairer = Repairer::wait(host, client, &mut Progress::new(timeout)).await?;
+            anyhow::Ok((repairer, Transfers::new(host, client.clone(), IDLE_TIMEOUT)))
         })?;
 
         let (volumes, pods) = (Vec::new(), Vec::new());
@@ -151,7 +144,7 @@ impl<'a> Failover<'a> {
         let (target, delivery) = loop {
             let target = runtime.block_on(self.place(&volume, to, &rejections))?;
             // No pod has used what that node may have from an earlier run, and overwriting only sets it aside.
-            match Delivery::offer(&mut self.transfers, entry, &volume, &target, true) {
+            match Delivery::offer(&self.transfers, entry, &volume, &target, true) {
                 Ok(delivery) => break (target, delivery.context("the node declined the data")?),
                 Err(error) => rejections.push((target, format!("{error:#}"))),
             }
@@ -163,10 +156,11 @@ impl<'a> Failover<'a> {
         delivery.send(data)?;
 
         runtime.block_on(async {
-            await_journal(self.client, self.timeout).await?;
+            stop::make_way(self.host, self.client, NO_WAIT).await?;
             ensure_down(self.client, self.lost).await.context("its own data stays in use")?;
             let volume =
                 volume.patch(self.client, json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).await?;
+            Journal::abandon_deferred(self.client, &volume).await?;
             self.repairer.relocate(&volume, &target).await?;
             self.release_pods(&volume).await
         })?;
@@ -245,7 +239,7 @@ impl<'a> Failover<'a> {
         rejections: &[(String, String)],
     ) -> Result<String> {
         let Self { host, client, lost, timeout, .. } = *self;
-        await_journal(client, timeout).await?;
+        stop::make_way(host, client, NO_WAIT).await?;
         let inventory = Inventory::read(client).await?;
         let group = inventory.group(volume);
 
@@ -285,15 +279,6 @@ impl<'a> Failover<'a> {
         pods.retain(|pod| uses(pod, volume) && !eviction::is_finished(pod));
         Ok(pods)
     }
-}
-
-/// Waits while a backup on another control plane has pods stopped, since it then has the journal of moves.
-async fn await_journal(client: &Client, timeout: Timeout) -> Result<()> {
-    let check = async || unfinished_move(client, None).await?.map_or(Ok(()), |unfinished| bail!(unfinished));
-    if check().await.is_ok() {
-        return Ok(());
-    }
-    Progress::new(timeout).until("Waiting for a volume backup", check).await
 }
 
 async fn ensure_down(client: &Client, name: &str) -> Result<()> {

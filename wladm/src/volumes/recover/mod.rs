@@ -6,6 +6,7 @@ pub(crate) mod plan;
 pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod restored;
+pub(crate) mod verifier;
 
 #[cfg(test)]
 mod tests;

@@ -17,21 +17,25 @@ use crate::volumes::inventory::{node_of, uses};
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Survey, Verdict};
+use crate::volumes::locks;
 use crate::volumes::model::{RECOVERED_FROM, REPRIEVED, UNVERIFIED, Volume};
-use crate::volumes::moves::mover;
 use crate::volumes::moves::protocol::{Ends, Operation, Request, call};
 use crate::volumes::moves::steps::Step;
 use crate::volumes::objects;
-use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
+use crate::volumes::transfer::Transfers;
 
 /// A volume is followed in one round, and settled in the next.
 const MAX_ROUNDS: usize = 2;
+/// A step that takes longer goes on, and a later round finds it done.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// This host's right to repair volumes, which excludes its moves.
+/// Repairs volumes for one command, or for one round of the agent.
 pub(crate) struct Repairer<'a> {
     host: &'a Host,
     client: &'a Client,
-    _lock: File,
+    transfers: Transfers,
+    /// A command holds this host's lock for moves. The agent does not, since it may wait for a node without end.
+    lock: Option<File>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -63,6 +67,12 @@ pub(crate) fn has_work(survey: &Survey) -> bool {
 pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Action<'a>> {
     match survey.verdict(volume) {
         _ if volume.is_being_reclaimed() => None,
+        // A move that was undone after its commit has left records of that commit.
+        Verdict::Proven(replica)
+            if survey.deferred.contains(volume.name()) && volume.node() != Some(replica.node) =>
+        {
+            None
+        }
         Verdict::Proven(replica) => Some(Action::Follow(replica)),
         // Settling sets the lost host's copy aside, which takes both nodes, unless that host has been removed.
         Verdict::Unknown if volume.recovered_from().is_some() => None,
@@ -77,12 +87,14 @@ pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Actio
 }
 
 impl<'a> Repairer<'a> {
-    pub(crate) fn open(host: &'a Host, client: &'a Client) -> Result<Self> {
-        Ok(Self { host, client, _lock: mover::lock()? })
+    pub(super) fn in_background(host: &'a Host, client: &'a Client) -> Self {
+        Self { host, client, transfers: Transfers::new(host, client.clone(), STEP_TIMEOUT), lock: None }
     }
 
     pub(super) async fn wait(host: &'a Host, client: &'a Client, progress: &mut Progress) -> Result<Self> {
-        progress.until("Comparing the volumes with the nodes' disks", async || Self::open(host, client)).await
+        let lock =
+            progress.until("Comparing the volumes with the nodes' disks", async || locks::moves()).await?;
+        Ok(Self { lock: Some(lock), ..Self::in_background(host, client) })
     }
 
     /// Does what [`survey`] does. Nodes have `timeout` for their first report.
@@ -133,6 +145,11 @@ impl<'a> Repairer<'a> {
         replica: Replica<'_>,
         chosen: Option<&str>,
     ) -> Result<()> {
+        self.yield_to_commands(volume, replica.node).await?;
+        if chosen.is_some() {
+            Journal::abandon_deferred(self.client, volume).await?;
+        }
+
         // First, so that an agent goes on if this process dies.
         let volume = volume.patch(self.client, Volume::unverified(chosen)).await?;
         self.install(&volume, replica).await?;
@@ -147,6 +164,8 @@ impl<'a> Repairer<'a> {
         let directory = self.host.volume_directory();
         let new = volume.relocated(&self.node(node).await?, &directory.join(volume.name()));
 
+        // Without the lock, this host's agent would take the journal for an abandoned one.
+        let _lock = self.lock.is_none().then(locks::moves).transpose()?;
         // As a committed move without work directories, the replacement excludes other moves and survives a crash.
         let mut journal = Journal {
             id: rand::random(),
@@ -157,6 +176,7 @@ impl<'a> Repairer<'a> {
             volumes: vec![volume.clone()],
             phase: Phase::Committed,
             backup_deadline: None,
+            is_deferred: false,
             resource_version: None,
         };
         journal.save(self.client).await.context("another move may be running: see `wladm volume list`")?;
@@ -191,16 +211,31 @@ impl<'a> Repairer<'a> {
         ends: Option<&Ends>,
         steps: &[Step],
     ) -> Result<()> {
-        let transfers = Transfers::listen(self.host, self.client.clone(), IDLE_TIMEOUT).await?;
         // A restored sized volume is a directory until its first pod starts.
         let volume = volume.clone().with_image(matches!(replica.contents, Contents::Image(_)));
 
         for step in steps {
+            self.yield_to_commands(&volume, replica.node).await?;
             let path = self.host.volume_directory().join(volume.name());
             let request =
                 Request { id, path, ends: ends.cloned(), ..Request::new(&volume, Operation::Step(*step)) };
-            call::<()>(&transfers, replica.node, request).await?;
+            call::<()>(&self.transfers, replica.node, request, STEP_TIMEOUT).await?;
         }
+        Ok(())
+    }
+
+    /// Fails in the agent if a command is at work, or has decided about the volume since the survey.
+    async fn yield_to_commands(&self, volume: &Volume, node: &str) -> Result<()> {
+        if self.lock.is_some() {
+            return Ok(());
+        }
+        locks::moves()?;
+        ensure!(!Journal::is_moving_on(self.client, &[node]).await?, "a volume is moving on {node}");
+
+        let present = objects::volume(self.client, volume.name()).await?;
+        let is_same =
+            |present: Volume| present.uid() == volume.uid() && present.is_chosen() == volume.is_chosen();
+        ensure!(present.is_some_and(is_same), "it has changed meanwhile");
         Ok(())
     }
 

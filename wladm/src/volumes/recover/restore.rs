@@ -1,6 +1,6 @@
 //! `wladm restore --volumes`: sends each volume to its claim's node, and points a moved PersistentVolume there.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,24 +12,26 @@ use super::plan::{Home, VolumeArgs};
 use crate::backups::archive::Archive;
 use crate::suggestion::suggest;
 use crate::terminal::excerpt;
-use crate::volumes::backup::{Consistency, Entry, Outcome, describe, read_sections};
+use crate::volumes::backup::{Consistency, Entry, Outcome, describe, entries, read_sections};
 use crate::volumes::demand::Demand;
+use crate::volumes::journal::Journal;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::Volume;
 use crate::volumes::objects::{self, current_claim};
-use crate::volumes::transfer::wire::{CHUNK_BYTES, ChunkWriter};
-use crate::volumes::transfer::{Connection, MAX_TRANSFER_TIME, Request, Restored, Transfers, response};
+use crate::volumes::transfer::tree::Stats;
+use crate::volumes::transfer::{Request, Restored, Transfers, Upload};
 
 /// Restores the selected volumes, and prints a line for each. One that fails does not stop the others. Blocks.
-pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &VolumeArgs) -> Result<()> {
+pub(crate) fn restore_all(transfers: Transfers, archive: &Archive, args: &VolumeArgs) -> Result<()> {
+    let entries = entries(archive)?;
     for claim in &args.claim {
-        let is_known = archive.volumes.iter().any(|entry| entry.volume().label() == *claim);
+        let is_known = entries.iter().any(|entry| entry.volume().label() == *claim);
         ensure!(is_known, "the archive has no claim {claim}: `wladm backup verify` lists its claims");
     }
     if let Some(name) = &args.to_node {
         transfers.runtime.block_on(node(&transfers.client, name))?;
     }
-    if archive.volumes.is_empty() {
+    if entries.is_empty() {
         println!("{}", describe(&[]));
     }
 
@@ -37,10 +39,10 @@ pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &Vo
         transfers.runtime.block_on(Survey::take(&transfers.host, &transfers.client, RESPONSE_TIMEOUT))?;
     let mut failures = 0;
     read_sections(&mut archive.volume_sections()?, &mut |index, data| {
-        let Some(entry) = archive.volumes.get(index).filter(|entry| args.selects(entry.volume())) else {
+        let Some(entry) = entries.get(index).filter(|entry| args.selects(entry.volume())) else {
             return;
         };
-        let result = restore(&mut transfers, entry, data, args, &survey).unwrap_or_else(|error| {
+        let result = restore(&transfers, entry, data, args, &survey).unwrap_or_else(|error| {
             failures += 1;
             format!("NOT RESTORED: {error:#}")
         });
@@ -51,7 +53,7 @@ pub(crate) fn restore_all(mut transfers: Transfers, archive: &Archive, args: &Vo
 }
 
 fn restore(
-    transfers: &mut Transfers,
+    transfers: &Transfers,
     entry: &Entry,
     data: &mut dyn Read,
     args: &VolumeArgs,
@@ -86,11 +88,12 @@ fn restore(
     };
     if let Some(objection) = objection.as_ref().filter(|_| !args.overwrite) {
         // Only now is it known that an earlier release's node has no data. It rejects an empty stream.
-        _ = delivery.exchange(&mut io::empty());
+        _ = delivery.send(&mut io::empty());
         bail!("{objection}. To use the archive's data instead, add --claim {} --overwrite", volume.label());
     }
 
-    let Restored { path, replaced } = delivery.exchange(data)?;
+    let Restored { path, replaced } = delivery.send(data)?;
+    runtime.block_on(Journal::abandon_deferred(&client, &volume))?;
     let mut result = format!("restored on {node}");
     if needs_object {
         args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
@@ -123,12 +126,15 @@ pub(crate) fn inconsistency(entry: &Entry) -> String {
 }
 
 /// A node's agreement to take a volume's data.
-pub(crate) struct Delivery(Connection);
+pub(super) struct Delivery {
+    upload: Upload,
+    stats: Stats,
+}
 
 impl Delivery {
     /// Asks `node` to fill `volume` with the copy of `entry`. `None` if it keeps the data that it has. Blocks.
-    pub(crate) fn offer(
-        transfers: &mut Transfers,
+    pub(super) fn offer(
+        transfers: &Transfers,
         entry: &Entry,
         volume: &Volume,
         node: &str,
@@ -139,21 +145,12 @@ impl Delivery {
         let demand = Demand { stats, size: volume.enforced_size(&claim) };
 
         let request = Request::Restore { volume: volume.clone(), overwrite, demand };
-        let mut connection = transfers.request(node, &request, MAX_TRANSFER_TIME)?;
-        Ok(response::<bool>(&mut connection)?.then_some(Self(connection)))
+        Ok(transfers.offer(node, &request)?.map(|upload| Self { upload, stats }))
     }
 
     /// Returns once the data is durable at the volume's path. Blocks.
-    pub(crate) fn send(self, data: &mut dyn Read) -> Result<()> {
-        self.exchange(data).map(drop)
-    }
-
-    fn exchange(mut self, data: &mut dyn Read) -> Result<Restored> {
-        let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(self.0.get_mut()));
-        io::copy(data, &mut chunks)?;
-        chunks.flush()?;
-        chunks.into_parts().0.finish()?;
-        response(&mut self.0)
+    pub(super) fn send(self, data: &mut dyn Read) -> Result<Restored> {
+        self.upload.send(|out| Ok(io::copy(data, out).map(|_| self.stats)?))
     }
 }
 

@@ -76,6 +76,9 @@ async fn distrust(client: &Client) -> Result<()> {
         mark_all(client).await?;
         journal.delete(client).await?;
     }
+    for journal in Journal::list_deferred(client).await? {
+        journal.delete(client).await?;
+    }
     Ok(())
 }
 
@@ -116,7 +119,7 @@ pub(crate) async fn restore_volumes(
     let repairer = Repairer::wait(host, &client, &mut Progress::new(timeout)).await?;
     repairer.run(RECONNECT_TIMEOUT, |line| println!("{line}")).await?;
 
-    let transfers = Transfers::listen(host, client.clone(), Duration::from_secs(timeout.timeout)).await?;
+    let transfers = Transfers::new(host, client.clone(), Duration::from_secs(timeout.timeout));
     let restored = detached(move || restore::restore_all(transfers, &archive, &selection)).await;
 
     // Sets aside the copies that the restored ones replace.

@@ -4,32 +4,38 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// A blocking TCP connection with an idle timeout and a deadline. The end of its input is an error, as all messages
-/// are delimited.
+use super::pace::Pace;
+
+/// A blocking TCP connection with a [`Pace`] and a deadline. The end of its input is an error, as all messages are
+/// delimited.
 pub(crate) struct Socket {
     stream: TcpStream,
-    idle_timeout: Duration,
+    pace: Pace,
     deadline: Instant,
     /// The first error, which all later operations repeat, so that no clean-up waits for the peer again.
     failure: Option<String>,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, idle_timeout: Duration, time_limit: Duration) -> io::Result<Self> {
+    pub(super) fn new(stream: TcpStream, pace: Pace, time_limit: Duration) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, idle_timeout, deadline: Instant::now() + time_limit, failure: None })
+        Ok(Self { stream, pace, deadline: Instant::now() + time_limit, failure: None })
     }
 
-    pub(super) fn set_idle_timeout(&mut self, timeout: Duration) {
-        self.idle_timeout = timeout;
+    pub(super) fn set_limits(&mut self, pace: Pace, time_limit: Duration) {
+        self.pace = pace;
+        self.deadline = Instant::now() + time_limit;
     }
 
     fn run(&mut self, operation: impl FnOnce(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
         if let Some(failure) = &self.failure {
             return Err(io::Error::other(failure.clone()));
         }
-        let timeout = self.deadline.saturating_duration_since(Instant::now()).min(self.idle_timeout);
+
+        // Only the time in here counts against the peer, and not that of this host's own disk.
+        let started = Instant::now();
+        let timeout = self.deadline.saturating_duration_since(started).min(self.pace.remaining());
         let result = if timeout.is_zero() {
             Err(ErrorKind::WouldBlock.into())
         } else {
@@ -37,6 +43,8 @@ impl Socket {
             self.stream.set_write_timeout(Some(timeout))?;
             operation(&self.stream)
         };
+        self.pace.record(started.elapsed(), *result.as_ref().unwrap_or(&0) as u64);
+
         let failure = match result {
             Ok(0) => "the peer closed the connection".to_owned(),
             Err(error) if error.kind() == ErrorKind::WouldBlock => "the transfer timed out".to_owned(),
@@ -74,7 +82,8 @@ mod tests {
             let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             peer.write_all(sent.as_bytes()).unwrap();
             let mut socket =
-                Socket::new(listener.accept().unwrap().0, Duration::from_hours(1), limit).unwrap();
+                Socket::new(listener.accept().unwrap().0, Pace::idle(Duration::from_hours(1)), limit)
+                    .unwrap();
             for result in [socket.read_exact(&mut [0]), socket.write_all(b"x")] {
                 assert_eq!(result.unwrap_err().to_string(), "the transfer timed out");
             }

@@ -226,8 +226,8 @@ fn export(host: &Host, binary: &StoreBinary) -> Result<Archive> {
     node::hardened::write_files(host)?;
     host.supervisor.retain(|name| name != Component::Store.name())?;
     let archive = draft
-        .write(None, |out| binary.export(host, out))
-        .and_then(|saved| Archive::open(&saved.path, Identities::default()));
+        .write(|out| binary.export(host, out))
+        .and_then(|path| Archive::open(&path, Identities::default()));
     if archive.is_err() && Fence::find(host)?.is_none() {
         host.supervisor.start(&[services::component(host, Component::Store)])?;
     }
@@ -306,7 +306,7 @@ async fn report(
     }
 
     restored::report(host).await;
-    if !archive.volumes.is_empty() {
+    if archive.manifest.has_volumes {
         println!(
             "\nVolumes keep their present data. To fill those that have none, run this once their nodes have joined:"
         );

@@ -1,13 +1,13 @@
 //! The connection that keeps pods between their pre and post hooks, while other connections carry their volumes.
 //!
-//! Whichever end is working sends heartbeats. However the connection ends, the agent runs the post hooks.
+//! Whichever end is working sends heartbeats. They show that it is alive, and extend no deadline. However the connection ends, the agent runs the post hooks.
 
 use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -18,14 +18,13 @@ use crate::backups::blocking::detached;
 use crate::node::host::Host;
 use crate::volumes::layout;
 use crate::volumes::model::Volume;
+use crate::volumes::transfer::pace::Pace;
 use crate::volumes::transfer::wire::{read_line, write_line};
-use crate::volumes::transfer::{Connection, Request, Transfers};
+use crate::volumes::transfer::{Connection, MAX_TRANSFER_TIME, Request, Transfers};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long pods stay paused for a control plane that has lost power.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Covers the flush of the disks and the calls to the container runtime.
-const TIME_MARGIN: Duration = Duration::from_mins(10);
 
 /// What the control plane asks of the agent.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -63,31 +62,66 @@ pub(super) struct Hold {
     heartbeats: JoinHandle<Result<Connection>>,
 }
 
+/// A request that the agent has received.
+pub(super) struct SentRequest {
+    connection: Connection,
+    limits: Limits,
+}
+
+/// The deadlines of the three phases.
+#[derive(Clone, Copy)]
+struct Limits {
+    pre: Duration,
+    copy: Duration,
+    post: Duration,
+}
+
 impl HoldRequest {
     /// Fails if the agent of `node` cannot be reached.
-    pub(super) fn send(self, transfers: &mut Transfers, node: &str) -> Result<Connection> {
-        let time_limit = self.pre_limit + self.copy_limit + self.post_limit + TIME_MARGIN;
-        transfers.request(node, &Request::Hold(self), time_limit)
+    pub(super) fn send(self, transfers: &Transfers, node: &str) -> Result<SentRequest> {
+        // The margin covers the flush of the disks and the calls to the container runtime.
+        let margin = transfers.timeout.max(HEARTBEAT_TIMEOUT);
+        let limits = Limits {
+            pre: self.pre_limit + margin,
+            copy: self.copy_limit + margin,
+            post: self.post_limit + margin,
+        };
+        Ok(SentRequest { connection: transfers.request(node, &Request::Hold(self), margin)?, limits })
+    }
+}
+
+impl SentRequest {
+    /// Waits for the pre hooks, and returns their failures. Blocks.
+    pub(super) fn hold(self, transfers: &Transfers, node: &str) -> Result<(Hold, Vec<Problem>)> {
+        let started = Instant::now();
+        let limit = self.limits.pre;
+
+        // The agent ends its hooks in time, so no tenant can cause this, and the node's next group would fare no better.
+        Hold::begin(self).map_err(|error| match started.elapsed() >= limit {
+            true => transfers.give_up(node, anyhow!("{node} was not ready for the copy after {limit:.0?}")),
+            false => error,
+        })
     }
 }
 
 impl Hold {
-    /// Waits for the pre hooks of a request that was sent, and returns their failures. Blocks.
-    pub(super) fn begin(mut connection: Connection) -> Result<(Self, Vec<Problem>)> {
-        connection.get_mut().set_idle_timeout(HEARTBEAT_TIMEOUT);
+    fn begin(SentRequest { mut connection, limits }: SentRequest) -> Result<(Self, Vec<Problem>)> {
+        begin_phase(&mut connection, limits.pre);
         // An earlier release's agent closes the connection instead of sending its first heartbeat.
         read_line::<Message>(&mut connection)
             .ok()
             .context("the node's agent did not respond, and may be of an earlier release")?;
-        let Message::Held { since, problems } = receive(&mut connection, None)? else {
+        let Message::Held { since, problems } = receive(&mut connection)? else {
             bail!("the agent sent an unexpected message");
         };
 
+        begin_phase(&mut connection, limits.copy);
         let (stop_heartbeats, stopped) = channel();
         let heartbeats = std::thread::Builder::new().spawn(move || {
             while stopped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 send(&mut connection, &Message::Heartbeat)?;
             }
+            begin_phase(&mut connection, limits.post);
             Ok(connection)
         })?;
         Ok((Self { since, stop_heartbeats, heartbeats }, problems))
@@ -99,7 +133,7 @@ impl Hold {
         let mut connection = self.heartbeats.join().map_err(|_| anyhow!("a backup thread panicked"))??;
 
         send(&mut connection, &Message::Release)?;
-        match receive(&mut connection, None)? {
+        match receive(&mut connection)? {
             Message::Released { problems } => Ok(problems),
             _ => bail!("the agent sent an unexpected message"),
         }
@@ -110,7 +144,7 @@ impl Hold {
 pub(crate) fn serve(connection: &mut Connection, host: &Host, request: HoldRequest) -> Result<()> {
     let HoldRequest { volumes, pods, pre_limit, copy_limit, post_limit } = request;
     let runner = Runner::of(host);
-    connection.get_mut().set_idle_timeout(HEARTBEAT_TIMEOUT);
+    begin_phase(connection, MAX_TRANSFER_TIME);
 
     let paused = with_heartbeats(connection, runner.pause(&pods, pre_limit, post_limit))?;
     let (paused, problems) = match paused {
@@ -122,9 +156,11 @@ pub(crate) fn serve(connection: &mut Connection, host: &Host, request: HoldReque
         let begin = detached(move || Ok(layout::begin_copy(&volumes)));
         let since = with_heartbeats(connection, begin)??;
         send(connection, &Message::Held { since, problems })?;
-        receive(connection, Some(Instant::now() + copy_limit))
+        begin_phase(connection, copy_limit.max(HEARTBEAT_TIMEOUT));
+        receive(connection)
     };
     let released = hold();
+    begin_phase(connection, MAX_TRANSFER_TIME);
 
     let problems = match paused {
         Some(paused) => with_heartbeats(connection, runner.resume(paused))?,
@@ -157,12 +193,15 @@ fn send(connection: &mut Connection, message: &Message) -> Result<()> {
 }
 
 /// Reads the next message that is not a heartbeat.
-fn receive(connection: &mut Connection, deadline: Option<Instant>) -> Result<Message> {
+fn receive(connection: &mut Connection) -> Result<Message> {
     loop {
         match read_line(connection)? {
             Message::Heartbeat => {}
             message => return Ok(message),
         }
-        ensure!(deadline.is_none_or(|deadline| Instant::now() < deadline), "the copy took too long");
     }
+}
+
+fn begin_phase(connection: &mut Connection, limit: Duration) {
+    connection.get_mut().set_limits(Pace::idle(HEARTBEAT_TIMEOUT), limit);
 }

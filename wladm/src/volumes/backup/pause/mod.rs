@@ -108,7 +108,7 @@ impl Pauser {
     }
 
     /// Stops the group's pods or runs their pre hooks, as far as they ask for that. Blocks.
-    pub(super) fn begin(&mut self, transfers: &mut Transfers, group: &[Volume]) -> Pause {
+    pub(super) fn begin(&mut self, transfers: &Transfers, group: &[Volume]) -> Pause {
         let mut pause = Pause::default();
         let Some((namespace, node)) = namespace(&group[0]).zip(group[0].node()) else { return pause };
         let started = Instant::now();
@@ -159,7 +159,7 @@ impl Pauser {
         self.time.spend(namespace, started.elapsed());
     }
 
-    fn stop_pods(&mut self, transfers: &mut Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
+    fn stop_pods(&mut self, transfers: &Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
         let client = transfers.client.clone();
         let runtime = transfers.runtime.clone();
         // A volume that no pod writes to needs no stop, so it is no problem that it gets none.
@@ -179,8 +179,8 @@ impl Pauser {
         };
 
         // No pod stops for a copy that cannot be made. An earlier release's agent connects, which is enough.
-        let connection = HoldRequest::default().send(transfers, site.node)?;
-        _ = Hold::begin(connection).and_then(|(hold, _)| hold.release());
+        let sent = HoldRequest::default().send(transfers, site.node)?;
+        _ = sent.hold(transfers, site.node).and_then(|(hold, _)| hold.release());
 
         self.has_paused.store(true, Ordering::Relaxed);
         if let Err(error) = self.stopper.stop(transfers, &asking, limit) {
@@ -193,7 +193,7 @@ impl Pauser {
         Ok(())
     }
 
-    fn run_pre_hooks(&self, transfers: &mut Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
+    fn run_pre_hooks(&self, transfers: &Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
         let mut request = HoldRequest {
             volumes: site.group.to_vec(),
             copy_limit: transfers.host.cluster.config.backup.node_timeout(),
@@ -228,7 +228,7 @@ impl Pauser {
 
         if request.pods.is_empty() {
             if site.group.len() > 1 {
-                match request.send(transfers, site.node).and_then(Hold::begin) {
+                match request.send(transfers, site.node).and_then(|sent| sent.hold(transfers, site.node)) {
                     Ok((hold, _)) => pause.hold = Some(hold),
                     Err(error) => pause
                         .problems
@@ -239,7 +239,7 @@ impl Pauser {
         }
 
         self.has_paused.store(true, Ordering::Relaxed);
-        let (hold, problems) = Hold::begin(request.send(transfers, site.node)?)?;
+        let (hold, problems) = request.send(transfers, site.node)?.hold(transfers, site.node)?;
         pause.hold = Some(hold);
         pause.problems.extend(problems);
         pause.methods.extend(hooked.into_iter().map(|name| (name.to_owned(), Method::Hooks)));

@@ -10,20 +10,35 @@ use self::world::{FAULTS, Fault, World};
 use super::coordinator;
 use crate::volumes::journal::Journal;
 
+const MAX_ATTEMPTS: usize = 20;
+
 /// What the command does after `copy`, and the agent after a crash.
-async fn end(world: &World) -> Result<()> {
-    let Some(mut journal) = world.journal() else { return Ok(()) };
-    coordinator::publish(world, &mut journal).await?;
-    coordinator::clean_up(world, &journal).await.map(drop)
+async fn end(world: &World, mut journal: Journal) -> Result<()> {
+    let mut ended = coordinator::publish(world, &mut journal).await;
+    if ended.is_ok() {
+        ended = coordinator::clean_up(world, &journal).await.map(drop);
+    }
+    if ended.is_err() && !journal.is_deferred {
+        coordinator::defer(world, &mut journal).await?;
+    }
+    ended
 }
 
 /// Returns whether the fault struck, and whether the volumes moved.
 async fn run(seed: u64, fault: Fault, tick: u32) -> (bool, bool) {
     let world = World::new(seed, fault, tick);
     _ = coordinator::copy(&world, Journal::version_1()).await;
-    let mut attempts = 0..20;
-    while let Err(error) = end(&world).await {
-        assert!(attempts.next().is_some(), "{}: the move never ends: {error}", world.name);
+
+    // The journal excludes all other moves, so it must go whatever one node does.
+    let mut attempts = 0..MAX_ATTEMPTS;
+    while let Some(journal) = world.journal() {
+        let ended = end(&world, journal).await;
+        assert!(attempts.next().is_some(), "{}: the move never ends: {ended:?}", world.name);
+        world.restart_coordinator();
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(journal) = world.deferred() else { break };
+        _ = end(&world, journal).await;
         world.restart_coordinator();
     }
     world.finish()

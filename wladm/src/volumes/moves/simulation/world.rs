@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::MOVING_TO;
 use k8s_openapi::api::core::v1::Node;
 use rand::rngs::SmallRng;
@@ -19,13 +19,15 @@ const SOURCE: usize = 0;
 const TARGET: usize = 1;
 const NODES: [&str; 2] = ["w1", "w2"];
 const MAX_FAULTS: u32 = 4;
-pub(super) const FAULTS: [Fault; 6] = [
+pub(super) const FAULTS: [Fault; 8] = [
     Fault::Call,
     Fault::Delay,
     Fault::Coordinator,
     Fault::Power(SOURCE),
     Fault::Power(TARGET),
     Fault::TargetRemoved,
+    Fault::Liar(SOURCE),
+    Fault::Liar(TARGET),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,6 +41,8 @@ pub(super) enum Fault {
     Power(usize),
     /// The target is lost and removed before all PersistentVolumes name it. Only a call to it notices.
     TargetRemoved,
+    /// From now on, the node's agent does as it pleases, and gives any response or none. It is never removed.
+    Liar(usize),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -78,6 +82,12 @@ struct State {
     /// Whether pods wait for a marked volume, unlike with another scheduler and kubelet.
     honors_mark: bool,
     journal: Option<Journal>,
+    deferred: Option<Journal>,
+    liar: Option<usize>,
+    /// Whether the liar has claimed to have done what it has not.
+    has_lied: bool,
+    /// 0 if the liar is only silent, 1 if it also serves some requests, and more if it also lies.
+    guile: u64,
     claims: BTreeMap<String, Claim>,
     delayed: Vec<Delayed>,
 }
@@ -111,6 +121,10 @@ impl World {
             is_target_removed: false,
             honors_mark: seed.is_multiple_of(2),
             journal: None,
+            deferred: None,
+            liar: None,
+            has_lied: false,
+            guile: seed / 2 % 3,
             claims: claims.collect(),
             delayed: Vec::new(),
         };
@@ -119,6 +133,10 @@ impl World {
 
     pub(super) fn journal(&self) -> Option<Journal> {
         self.state.borrow().journal.clone()
+    }
+
+    pub(super) fn deferred(&self) -> Option<Journal> {
+        self.state.borrow().deferred.clone()
     }
 
     pub(super) fn restart_coordinator(&self) {
@@ -133,11 +151,23 @@ impl World {
         let has_moved =
             state.claims["pvc-1"].object.as_ref().expect(&self.name).node() == Some(NODES[TARGET]);
         let home = usize::from(has_moved);
+        assert!(state.deferred.is_none() || state.liar.is_some(), "{}: the move is left deferred", self.name);
+
         for Claim { object, acknowledged, nodes } in state.claims.values() {
             let object = object.as_ref().expect(&self.name);
             let is_usable =
                 object.node() == Some(NODES[home]) && !is_marked(object) && !object.is_terminating();
             assert!(is_usable && state.journal.is_none(), "{}: {object:?}", self.name);
+            if let Some(liar) = state.liar {
+                // A liar can spoil the data that it has or is given. It keeps no pod from the other node's.
+                let is_served = nodes[home].synced_names.copy == Some(Place::Live);
+                assert!(home == liar || is_served, "{}: the honest node's copy is not in use", self.name);
+                if liar == TARGET && home == SOURCE {
+                    assert_eq!(nodes[SOURCE].synced_data, *acknowledged, "{}", self.name);
+                }
+                continue;
+            }
+
             assert_eq!(nodes[home].synced_data, *acknowledged, "{}", self.name);
             for (node, files) in nodes.iter().enumerate() {
                 let expected =
@@ -152,6 +182,12 @@ impl World {
     fn tick(&self, node: Option<usize>) -> Result<()> {
         let state = &mut *self.state.borrow_mut();
         for claim in state.claims.values_mut() {
+            // What a pod finds on a liar's disk, or in a copy from there, is up to the liar.
+            let is_on_source = claim.object.as_ref().is_some_and(|one| one.node() == Some(NODES[SOURCE]));
+            if state.has_lied && !(state.liar == Some(TARGET) && is_on_source) {
+                continue;
+            }
+
             for (files, name) in claim.nodes.iter_mut().zip(NODES) {
                 let may_start =
                     |one: &Volume| one.node() == Some(name) && !(state.honors_mark && is_marked(one));
@@ -213,6 +249,21 @@ impl World {
         };
     }
 
+    /// The response of `node` if it is the liar, and does not serve this request. A timeout is an error like any other.
+    fn lie(&self, node: usize) -> Option<Result<()>> {
+        let state = &mut *self.state.borrow_mut();
+        state.liar.filter(|liar| *liar == node)?;
+
+        match state.random.random_range(0..=state.guile) {
+            0 => Some(Err(anyhow!("the agent did not respond"))),
+            1 => None,
+            _ => {
+                state.has_lied = true;
+                Some(Ok(()))
+            }
+        }
+    }
+
     fn object<T>(&self, name: &str, effect: impl FnOnce(&mut Option<Volume>) -> T) -> Result<T> {
         self.send(None)?;
         self.call(None, |state| Ok(effect(&mut state.claims.get_mut(name).unwrap().object)))
@@ -240,6 +291,9 @@ impl State {
                 }
                 ensure!(callee != Some(node), "the node lost power");
             }
+            Fault::Liar(node) if !self.is_target_removed => _ = self.liar.get_or_insert(node),
+            Fault::Liar(_) => {}
+            Fault::TargetRemoved if self.liar.is_some() => {}
             Fault::TargetRemoved => {
                 let is_original = |one: &Volume| one.node() == Some(NODES[SOURCE]);
                 if self.claims.values().any(|claim| claim.object.as_ref().is_none_or(is_original)) {
@@ -270,7 +324,17 @@ impl Cluster for World {
 
     async fn forget(&self, journal: &Journal) -> Result<()> {
         self.send(None)?;
+        if journal.is_deferred {
+            return self.call(None, |state| Ok(state.deferred.take())).map(drop);
+        }
         self.call(None, |state| state.save(&mut journal.clone()).map(|()| state.journal = None))
+    }
+
+    async fn defer(&self, journal: &Journal) -> Result<()> {
+        self.send(None)?;
+        let deferred = Journal { is_deferred: true, ..journal.clone() };
+        self.call(None, |state| Ok(state.deferred.get_or_insert(deferred).id))?;
+        self.forget(journal).await
     }
 
     async fn node(&self, name: &str) -> Result<Option<Node>> {
@@ -308,6 +372,9 @@ impl Cluster for World {
 
     async fn step(&self, _: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {
         let node = usize::from(node == NODES[TARGET]);
+        if let Some(response) = self.lie(node) {
+            return response;
+        }
         // A late `Prepare` would leave an empty directory.
         self.send((step != Step::Prepare).then(|| Delayed::Step(node, volume.name().to_owned(), step)))?;
         steps::run(&ModelDisk { world: self, node, volume: volume.name() }, step)
@@ -315,6 +382,12 @@ impl Cluster for World {
 
     async fn transfer(&self, _: &Journal, volume: &Volume, pass: Pass) -> Result<()> {
         self.send(None)?;
+        // A pass needs the success of both ends, so a source cannot vouch for an honest target's copy.
+        if let Some(response) = self.lie(TARGET) {
+            return response;
+        }
+        self.lie(SOURCE).transpose()?;
+
         let [source, target] =
             [SOURCE, TARGET].map(|node| ModelDisk { world: self, node, volume: volume.name() });
         let place = if pass == Pass::First { Place::Live } else { Place::Staged };

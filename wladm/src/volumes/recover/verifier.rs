@@ -1,0 +1,39 @@
+//! A control plane's task that compares unverified volumes with the disks, and so follows the moves that a restore has
+//! forgotten.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{Client, ListOptions, Target};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use tracing::info;
+
+use super::repair::{self, Repairer};
+use crate::backups::blocking::detached;
+use crate::task::HostWatch;
+use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
+use crate::volumes::locks;
+use crate::volumes::model::UNVERIFIED;
+
+const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Polls the nodes' reports for as long as a volume is unverified, since its nodes may return days after the restore.
+pub(crate) async fn run(client: Client, current: HostWatch) -> Result<()> {
+    let options = ListOptions { labels: UNVERIFIED.to_owned(), ..ListOptions::default() };
+    let volumes = Target::of::<PersistentVolume>();
+    crate::cluster::watch::next_change(&mut client.watch(&volumes, &options).await?).await?;
+
+    while !client.list(&volumes, &options).await?.items.is_empty() {
+        let host = current.borrow().clone();
+        if locks::moves().is_ok() && repair::has_work(&Survey::read(&host, &client).await?) {
+            let repair = async move || {
+                let client = host.connect().await?;
+                let repairer = Repairer::in_background(&host, &client);
+                repairer.run(RESPONSE_TIMEOUT, |line| info!("{line}")).await.map(drop)
+            };
+            detached(move || crate::block_on(repair())).await?;
+        }
+        tokio::time::sleep(VERIFY_INTERVAL).await;
+    }
+    Ok(())
+}
