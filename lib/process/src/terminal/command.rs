@@ -2,64 +2,68 @@
 
 use std::fmt::Display;
 
+/// The words of a template that end a command.
+const OPERATORS: [&str; 3] = ["|", "&&", "||"];
+
 /// A command for a shell: `command!("wlctl -n {} get pdb {}", namespace, name)`.
 ///
 /// Each `{}` takes one argument, which stays within its word and is never read as an option. A word that follows an
 /// option counts as its value, so put an option without a value after the operands.
+///
+/// The template may join commands with `|`, `&&` and `||`. An argument is any `Display`, a list of
+/// [`words`](crate::terminal::words), or a part that was [`built`](crate::terminal::built) earlier.
 #[macro_export]
 macro_rules! command {
     ($template:literal $(, $argument:expr)* $(,)?) => {{
         // This counts the arguments. Through `concat!`, the template cannot capture a variable past the quoting.
-        let _ = || format!(concat!($template) $(, { let _ = &$argument; "" })*);
-        $crate::terminal::render($template, &[$(&$argument),*])
+        let _ = || format!(concat!($template) $(, { let _ = stringify!($argument); "" })*);
+        $crate::terminal::render($template, vec![$($crate::terminal::Argument::from(&$argument)),*])
     }};
+}
+
+/// An argument of [`command!`](crate::command).
+#[derive(Clone, Debug)]
+pub struct Argument(Content);
+
+/// An argument that is a list, with one word for each item. Its `{}` must be a whole word of the template.
+pub fn words(items: impl IntoIterator<Item: Display>) -> Argument {
+    Argument(Content::Words(items.into_iter().map(|item| item.to_string()).collect()))
+}
+
+/// An argument that [`command!`](crate::command) has made, and that is not quoted again. Its `{}` must be a whole word
+/// of the template.
+pub fn built(part: &str) -> Argument {
+    Argument(Content::Built(part.to_owned()))
 }
 
 /// The function behind [`command!`](crate::command).
 #[doc(hidden)]
-pub fn render(template: &str, arguments: &[&dyn Display]) -> String {
-    let mut arguments = arguments.iter();
-    let mut words: Vec<Word> = Vec::new();
-    let mut awaits_value = false;
+pub fn render(template: &str, arguments: Vec<Argument>) -> String {
+    let mut arguments = arguments.into_iter().map(|argument| argument.0);
+    let patterns = Vec::from_iter(template.split(' '));
+    let mut line = Vec::new();
 
-    for pattern in template.split(' ') {
-        let mut text = String::new();
-        for (index, literal) in pattern.split("{}").enumerate() {
-            if index > 0 {
-                text += &arguments.next().expect("the macro has counted the arguments").to_string();
-            }
-            text += literal;
-        }
-
-        let kind = match pattern.starts_with('-') {
-            true => Kind::Option,
-            false if awaits_value => Kind::Value,
-            false if pattern.contains("{}") => Kind::Operand,
-            false => Kind::Literal,
-        };
-        awaits_value = kind == Kind::Option && !pattern.contains('=');
-        match words.last_mut() {
-            Some(option) if kind == Kind::Value && text.starts_with('-') => {
-                option.text += &format!("={text}")
-            }
-            _ => words.push(Word { text, kind }),
+    for command in patterns.split_inclusive(|pattern| OPERATORS.contains(pattern)) {
+        for Word { text, kind } in separate_operands(expand(command, &mut arguments)) {
+            line.push(if kind == Kind::Verbatim { text } else { word(&text) });
         }
     }
 
-    let words = separate_operands(words);
-    Vec::from_iter(words.iter().map(|part| word(&part.text))).join(" ")
+    line.retain(|text| !text.is_empty());
+    line.join(" ")
 }
 
 /// Quotes one word for a shell. The result is one line of printable characters, without backticks.
 pub fn word(text: &str) -> String {
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./=:,@".contains(character);
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./=:,@+".contains(character);
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
 
-    // A backtick would seem to end the command in a message, and fish reads a backslash within single quotes.
-    let is_unsafe = |character: char| super::is_control(character) || "`\\".contains(character);
-    if !text.contains(is_unsafe) {
+    // A backtick would seem to end the command in a message. Within single quotes, fish reads `\\` and `\'` as escapes.
+    let is_unsafe = |character: char| super::is_control(character) || character == '`';
+    let has_fish_escape = text.contains(r"\\") || text.contains(r"\'") || text.ends_with('\\');
+    if !text.contains(is_unsafe) && !has_fish_escape {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
 
@@ -74,6 +78,25 @@ pub fn word(text: &str) -> String {
     quoted + "'"
 }
 
+impl<T: Display + ?Sized> From<&T> for Argument {
+    fn from(text: &T) -> Self {
+        Self(Content::Text(text.to_string()))
+    }
+}
+
+impl From<&Self> for Argument {
+    fn from(argument: &Self) -> Self {
+        argument.clone()
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Content {
+    Text(String),
+    Words(Vec<String>),
+    Built(String),
+}
+
 struct Word {
     text: String,
     kind: Kind,
@@ -83,10 +106,71 @@ struct Word {
 enum Kind {
     /// The binary, a subcommand, or an operand that the template spells out.
     Literal,
+    /// An operator, or a part that is quoted already.
+    Verbatim,
     Option,
     /// The value of the option before it.
     Value,
     Operand,
+}
+
+/// The words of one command, from the words of its template.
+fn expand(patterns: &[&str], arguments: &mut impl Iterator<Item = Content>) -> Vec<Word> {
+    let mut words: Vec<Word> = Vec::new();
+    let mut awaits_value = false;
+    let mut has_separator = false;
+
+    for &pattern in patterns {
+        let texts = match fill(pattern, arguments) {
+            Content::Text(text) => vec![text],
+            Content::Words(texts) => texts,
+            Content::Built(text) => {
+                words.push(Word { text, kind: Kind::Verbatim });
+                awaits_value = false;
+                continue;
+            }
+        };
+
+        let is_variable = pattern.contains("{}");
+        for text in texts {
+            let kind = match pattern {
+                _ if OPERATORS.contains(&pattern) => Kind::Verbatim,
+                _ if has_separator || pattern == "--" => Kind::Literal,
+                _ if pattern.starts_with('-') && pattern != "-" => Kind::Option,
+                _ if awaits_value => Kind::Value,
+                _ if is_variable => Kind::Operand,
+                _ => Kind::Literal,
+            };
+            awaits_value = kind == Kind::Option && !pattern.contains('=');
+            has_separator |= pattern == "--";
+
+            match words.last_mut() {
+                Some(option) if kind == Kind::Value && is_variable && text.starts_with('-') => {
+                    option.text += &format!("={text}")
+                }
+                _ => words.push(Word { text, kind }),
+            }
+        }
+    }
+    words
+}
+
+/// Replaces each `{}` in one word of a template.
+fn fill(pattern: &str, arguments: &mut impl Iterator<Item = Content>) -> Content {
+    let mut next = || arguments.next().expect("the macro has counted the arguments");
+    if pattern == "{}" {
+        return next();
+    }
+
+    let mut text = String::new();
+    for (index, literal) in pattern.split("{}").enumerate() {
+        if index > 0 {
+            let Content::Text(argument) = next() else { panic!("`{pattern}` takes only text") };
+            text += &argument;
+        }
+        text += literal;
+    }
+    Content::Text(text)
 }
 
 /// Moves the operands behind `--` if one of them looks like an option.
@@ -96,8 +180,14 @@ fn separate_operands(mut words: Vec<Word>) -> Vec<Word> {
         return words;
     };
 
-    let (options, operands): (Vec<_>, Vec<_>) =
-        words.drain(first..).partition(|word| matches!(word.kind, Kind::Option | Kind::Value));
+    let (options, mut operands): (Vec<_>, Vec<_>) = words.drain(first..).partition(|word| match word.kind {
+        Kind::Option | Kind::Value => true,
+        Kind::Verbatim => word.text.starts_with('-'),
+        Kind::Literal | Kind::Operand => false,
+    });
+    // The template's own separator would become an operand.
+    operands.retain(|word| word.kind != Kind::Literal || word.text != "--");
+
     words.extend(options);
     words.push(Word { text: "--".to_owned(), kind: Kind::Option });
     words.extend(operands);
@@ -109,6 +199,8 @@ mod tests {
     use clap::Parser;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
+
+    use super::{built, words};
 
     const PIECES: [&str; 30] = [
         "a",
@@ -160,6 +252,25 @@ mod tests {
             command!("wlctl -n {} why pod/{} --all", "shop", "db-0"),
             "wlctl -n shop why pod/db-0 --all"
         );
+    }
+
+    #[test]
+    fn each_command_of_a_line_has_its_own_options() {
+        let kubectl = command!("kubectl --context {}", "a b");
+
+        for (line, expected) in [
+            (
+                command!("{} get {} -o yaml | kubectl create -f -", built(&kubectl), words(["a", "-b", "|"])),
+                "kubectl --context 'a b' get a -o yaml -- -b '|' | kubectl create -f -",
+            ),
+            (command!("rm {} && mv {} {}", "-r", "a", "&&"), "rm -- -r && mv a '&&'"),
+            (command!("rm {} {}", "-a", built("--force")), "rm --force -- -a"),
+            (command!("exec {} -- tar -C {}", "pod", "-x"), "exec pod -- tar -C -x"),
+            (command!("exec {} -i -- tar -x", "-pod"), "exec -i -- -pod tar -x"),
+            (command!("{} start {}", built(""), r"my\x2ddisk.mount"), r"start 'my\x2ddisk.mount'"),
+        ] {
+            assert_eq!(line, expected);
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Keeps text from the cluster, or from another host, from controlling a terminal or becoming a command.
 
 mod command;
+mod print;
 
-pub use self::command::{render, word};
+pub use self::command::{Argument, built, render, word, words};
 
 /// Escapes control characters except newline and tab; ESC and carriage return appear as in kubectl.
 pub fn escape(text: &str) -> String {
