@@ -7,12 +7,10 @@
 //! - `diagnosis`, `progress`: `why` and `apply --wait`
 //! - `console`: the web console's server; its page is in `cli/console`
 
-#[macro_use(command)]
+// The print macros shadow the standard ones, and escape control characters.
+#[allow(unused_imports, reason = "a later `eprint!` must escape too")]
+#[macro_use(command, eprint, eprintln)]
 extern crate process;
-
-// First, so that its macros are in scope in all other modules.
-#[macro_use]
-mod terminal;
 
 mod commands;
 mod completion;
@@ -36,6 +34,7 @@ mod record;
 mod resource_info;
 mod selection;
 mod session;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -4,6 +4,10 @@
 //! and stops nodes, `init` runs inside each, and `mounts`, `cgroups` and `network` set up the kernel's part. [`image`]
 //! builds images for them.
 
+// The print macros shadow the standard ones, and escape control characters.
+#[macro_use]
+extern crate process;
+
 pub mod image;
 
 mod autoscaling;

@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use deploy::node::supervisor::lab::{ServiceReport, State};
 use jiff::Timestamp;
+use process::terminal::escape_json;
 use serde::Serialize;
 
 use super::node_group::{self, Stage};
@@ -57,7 +58,8 @@ pub(crate) struct ServiceStatus {
 pub(crate) fn run(lab: &Lab, args: &StatusArgs) -> Result<()> {
     let all = machine_statuses(lab);
     match args.output {
-        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&all)?),
+        // Unescaped: JSON has its own escapes.
+        OutputFormat::Json => std::println!("{}", escape_json(&serde_json::to_string_pretty(&all)?)),
         OutputFormat::Text => {
             print(&all);
             print_group(lab);

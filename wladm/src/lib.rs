@@ -13,12 +13,9 @@
 
 #![allow(missing_docs, reason = "internal to wladm; many fields mirror formats that docs/ describes")]
 
-#[macro_use(command)]
-extern crate process;
-
-// First, so that its macros are in scope in all other modules.
+// The print macros shadow the standard ones, and escape control characters.
 #[macro_use]
-mod terminal;
+extern crate process;
 
 pub mod agent;
 mod backups;
@@ -44,6 +41,7 @@ pub mod store;
 pub mod sudo;
 pub mod suggestion;
 mod task;
+mod terminal;
 pub mod text;
 pub mod toml;
 mod volumes;

@@ -1,14 +1,13 @@
 //! Progress output on standard error: one line that is redrawn on a terminal, otherwise a line for each step.
 
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use process::terminal::escape_line;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::terminal::{self, ERASE_LINE};
+use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An attempt that takes longer is abandoned for a new one: its peer may be frozen. The timeout then doubles, since
@@ -52,8 +51,7 @@ impl Progress {
     pub fn show(&mut self, text: &str) {
         let seconds = self.started.elapsed().as_secs();
         if self.is_terminal {
-            let _ = write!(stderr(), "{ERASE_LINE}{} ({seconds} s)", escape_line(text));
-            let _ = stderr().flush();
+            terminal::replace_line(&format!("{} ({seconds} s)", text));
         } else if self.shown != text {
             terminal::note(text);
         }
@@ -95,7 +93,7 @@ impl Progress {
     /// Clears the line, for other output.
     pub(crate) fn clear(&self) {
         if self.is_terminal {
-            let _ = write!(stderr(), "{ERASE_LINE}");
+            terminal::replace_line("");
         }
     }
 }

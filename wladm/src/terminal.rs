@@ -1,7 +1,4 @@
-//! Escapes the control characters in all that wladm prints. Much of it comes from objects and from other hosts.
-//!
-//! The macros shadow the standard ones in the whole crate. Output for programs, such as JSON and kubeconfigs, uses
-//! `std::print!` and `std::println!`.
+//! Notes on standard error, and excerpts of other parties' text. The print macros are in `process::terminal`.
 
 use std::io::{IsTerminal, Write, stderr};
 
@@ -9,43 +6,20 @@ use process::terminal::{escape, escape_line};
 
 const MAX_EXCERPT_CHARS: usize = 1024;
 /// Returns to the start of the line, and erases it.
-pub(crate) const ERASE_LINE: &str = "\r\x1b[K";
-
-macro_rules! print {
-    ($($argument:tt)*) => {
-        ::std::print!("{}", ::process::terminal::escape(&format!($($argument)*)))
-    };
-}
-
-macro_rules! println {
-    () => {
-        ::std::println!()
-    };
-    ($($argument:tt)*) => {
-        ::std::println!("{}", ::process::terminal::escape(&format!($($argument)*)))
-    };
-}
-
-macro_rules! eprint {
-    ($($argument:tt)*) => {
-        ::std::eprint!("{}", ::process::terminal::escape(&format!($($argument)*)))
-    };
-}
-
-macro_rules! eprintln {
-    () => {
-        ::std::eprintln!()
-    };
-    ($($argument:tt)*) => {
-        ::std::eprintln!("{}", ::process::terminal::escape(&format!($($argument)*)))
-    };
-}
+const ERASE_LINE: &str = "\r\x1b[K";
 
 /// Prints a line on standard error, in place of any progress line. A write error is ignored: a step must reach its
 /// health check and rollback after its SSH connection has closed.
 pub(crate) fn note(text: &str) {
     let erase = if stderr().is_terminal() { ERASE_LINE } else { "" };
+    // Unescaped: the sequence that erases the line is ours.
     let _ = writeln!(stderr(), "{erase}{}", escape(text));
+}
+
+/// Replaces the progress line of a terminal. A write error is ignored, as by [`note`].
+pub(crate) fn replace_line(text: &str) {
+    // Unescaped: the sequence that erases the line is ours.
+    let _ = write!(stderr(), "{ERASE_LINE}{}", escape_line(text));
 }
 
 /// The start of another party's text, as one line, with which it can forge no further lines.

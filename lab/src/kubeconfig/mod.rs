@@ -12,6 +12,7 @@ use deploy::machine::ETC;
 use deploy::node::Host;
 use deploy::pki::Subject;
 use deploy::{commands, files};
+use process::terminal::built;
 use serde_json::Value;
 
 use crate::state::Lab;
@@ -24,7 +25,8 @@ const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) fn print(lab: &Lab, server: Option<&str>) -> Result<()> {
     ensure!(server.is_none_or(|url| url.starts_with("https://")), "--server must be an https:// URL");
     let text = files::read_optional(&lab.own_kubeconfig())?.context("the lab is not up yet")?;
-    print!("{}", text.replace(&lab.server(), server.unwrap_or(&lab.server())));
+    // Unescaped: programs read this kubeconfig.
+    std::print!("{}", text.replace(&lab.server(), server.unwrap_or(&lab.server())));
     Ok(())
 }
 
@@ -85,10 +87,10 @@ pub(crate) fn write(lab: &mut Lab, wanted: Option<&Path>) -> Result<String> {
     let mut command = suggest::kubectl(&lab.binaries.directory);
     // sudo hides the user's KUBECONFIG, which may name another cluster.
     if sudo::user().is_some() || usual.as_ref() != Some(&path) {
-        command = format!("export KUBECONFIG={}; {command}", suggest::quote(&path));
+        command = format!("{}; {command}", command!("export KUBECONFIG={}", path.display()));
     }
     if edit::current_context(&read(&path)?) != Some(&lab.cluster.name) {
-        command += &format!(" --context {}", lab.cluster.name);
+        command = command!("{} --context {}", built(&command), lab.cluster.name);
     }
     Ok(command)
 }

@@ -1,5 +1,9 @@
 //! `wladm`: creates and maintains Windlass clusters.
 
+// The print macros shadow the standard ones, and escape control characters.
+#[macro_use]
+extern crate process;
+
 mod examples;
 mod locking;
 
@@ -110,7 +114,7 @@ fn main() -> ExitCode {
     match locking::lock(&command, &matches).and_then(|_lock| run(command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let message = process::terminal::escape(&format!("{error:#}"));
+            let message = format!("{error:#}");
             eprintln!(
                 "wladm: {}",
                 if is_about_other_cluster { message } else { suggestion::adapt(&message) }
@@ -161,6 +165,7 @@ fn run(command: Command) -> Result<()> {
         Command::Addons(command) => block_on(addons::run(command)),
         Command::Example { directory } => commands::example::run(&directory),
         Command::Completion { shell } => {
+            // Unescaped: a shell reads this script.
             clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());
             Ok(())
         }

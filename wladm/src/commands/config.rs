@@ -47,9 +47,11 @@ pub enum ConfigCommand {
 /// Runs `wladm config`.
 pub async fn run(command: ConfigCommand) -> Result<()> {
     match command {
+        // Unescaped: `wladm init` reads this YAML.
         ConfigCommand::Defaults => std::print!("{}", ClusterConfig::default().to_yaml()?),
         ConfigCommand::Show => {
             let cluster = Host::open()?.cluster;
+            // Unescaped: `wladm config apply` reads this YAML.
             std::print!("{}{}", cluster.config.to_yaml()?, cluster.describe_defaults());
         }
         ConfigCommand::Apply { file, fleet, timeout } => {

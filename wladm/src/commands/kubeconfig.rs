@@ -40,6 +40,7 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     ensure!(args.server.as_ref().is_none_or(is_url), "--server must be an https:// URL");
     let host = Host::open_control_plane()?;
     let server = args.server.clone().unwrap_or_else(|| host.cluster.server_for_users(&host.machine));
+    // Unescaped: programs read this kubeconfig.
     std::print!("{}", generate(&host, &Subject::user(&args.user, args.group.as_deref()), &server, args.ttl)?);
     Ok(())
 }

@@ -61,6 +61,7 @@ impl StatusArgs {
         let (faults, drift): (Vec<_>, Vec<_>) =
             differences.iter().partition(|one| one.severity == Severity::Fault);
         match self.output {
+            // Unescaped: JSON has its own escapes.
             OutputFormat::Json => std::println!(
                 "{}",
                 process::terminal::escape_json(&format!("{:#}", to_json(&member, &view, &differences)))

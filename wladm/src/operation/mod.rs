@@ -12,7 +12,6 @@ mod holder;
 mod lease;
 
 use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -141,7 +140,7 @@ impl Lock {
                 loop {
                     candidate.renew_until_lost(&mut api).await;
                     if on_loss == OnLoss::Exit {
-                        let _ = writeln!(std::io::stderr(), "\nwladm: {LOST}");
+                        crate::terminal::note(&format!("\nwladm: {LOST}"));
                         std::process::exit(1);
                     }
                 }

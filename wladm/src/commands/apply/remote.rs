@@ -178,6 +178,7 @@ pub async fn run() -> Result<()> {
     }
 
     // A login script may have printed something without a newline.
+    // Unescaped: `wladm apply` parses this JSON.
     std::println!("\n{}", respond(request, has_model, input, timeout).await?);
     Ok(())
 }
