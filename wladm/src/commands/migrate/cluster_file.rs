@@ -2,12 +2,13 @@
 
 use anyhow::Result;
 use api::json::JsonExt;
+use process::terminal::words;
 use serde_json::{Map, Value, json};
 
 use super::inventory::{Inventory, Metadata};
+use super::network;
 use super::report::Report;
 use super::settings::Settings;
-use super::{network, quote};
 
 /// k3s's flags that the cluster file carries over, or that mean nothing to it.
 pub(super) const CARRIED_FLAGS: [&str; 21] = [
@@ -183,11 +184,10 @@ pub(super) fn hosts(inventory: &Inventory, report: &mut Report) -> Vec<Value> {
             .any(|role| all.get(format!("node-role.kubernetes.io/{role}")).is_some());
 
         let pairs = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={}", value.str())));
-        for (verb, words) in
-            [("label", &pairs), ("taint", &taints)].into_iter().filter(|(_, words)| !words.is_empty())
+        for (verb, items) in
+            [("label", &pairs), ("taint", &taints)].into_iter().filter(|(_, items)| !items.is_empty())
         {
-            let words = Vec::from_iter(words.iter().map(quote)).join(" ");
-            commands.push(format!("kubectl {verb} --overwrite node {} {words}", quote(node.name())));
+            commands.push(command!("kubectl {} --overwrite node {} {}", verb, node.name(), words(items)));
         }
 
         let hostname = Some(node.label("kubernetes.io/hostname"))

@@ -24,7 +24,6 @@ use self::report::Report;
 use self::settings::Settings;
 use super::model::file::ClusterFile;
 use crate::files;
-use crate::suggestion::quote;
 
 const PLAN: &str = "PLAN.md";
 const CLUSTER_FILE: &str = "cluster.yaml";
@@ -61,8 +60,11 @@ pub async fn run(command: Command) -> Result<()> {
     let inventory = Inventory::read(&Client::new(&config)?).await;
     let inventory = inventory.with_context(|| format!("cannot read the cluster of {}", from.display()))?;
 
-    let mut kubectl = format!("kubectl --kubeconfig {}", quote(std::path::absolute(&from)?));
-    kubectl.extend(context.map(|name| format!(" --context {}", quote(&name))));
+    let from = std::path::absolute(&from)?;
+    let kubectl = match context {
+        Some(context) => command!("kubectl --kubeconfig {} --context {}", from.display(), context),
+        None => command!("kubectl --kubeconfig {}", from.display()),
+    };
     for (name, content) in plan(&inventory, &kubectl)? {
         files::write_public(&to.join(name), content)?;
         println!("Wrote {}", to.join(name).display());
@@ -75,7 +77,7 @@ pub async fn run(command: Command) -> Result<()> {
     Ok(())
 }
 
-/// The files of the plan, by name. `old` is kubectl with the flags for the old cluster.
+/// The files of the plan, by name. `old` is kubectl with the flags for the old cluster, from `command!`.
 fn plan(inventory: &Inventory, old: &str) -> Result<Vec<(&'static str, String)>> {
     let settings = Settings::of(inventory);
     let mut report = Report::default();

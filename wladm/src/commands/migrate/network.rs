@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use api::json::JsonExt;
+use process::terminal::{built, word};
 use regex::Regex;
 use serde_json::Value;
 
 use super::inventory::{Inventory, Metadata};
-use super::quote;
 use super::report::Report;
 use super::settings::Settings;
 
 const POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
+const VALUES: &str = "jsonpath={.spec.valuesContent}";
 static IPV4_OR_IPV6: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(\d{1,3}(?:\.\d{1,3}){3}|[0-9a-f]{1,4}(?::[0-9a-f]{0,4}){2,7})(?:/\d{1,3})?")
         .expect("the pattern is valid")
@@ -81,12 +82,18 @@ fn traefik(inventory: &Inventory, old: &str) -> Vec<String> {
     let mut install =
         "helm install traefik traefik --repo https://traefik.github.io/charts -n kube-system".to_owned();
     let archive = chart["spec"]["chart"].str().trim_end_matches(".tgz");
-    install.extend(archive.rsplit_once("+up").map(|(_, version)| format!(" --version {}", quote(version))));
+    if let Some((_, version)) = archive.rsplit_once("+up") {
+        install = command!("{} --version {}", built(&install), version);
+    }
+
     for kind in ["HelmChart", "HelmChartConfig"] {
         if inventory.get(&format!("{kind}.helm.cattle.io"), "kube-system", "traefik").is_some() {
             let kind = kind.to_lowercase();
-            commands.push(format!("{old} -n kube-system get {kind} traefik -o jsonpath='{{.spec.valuesContent}}' > traefik-{kind}.yaml"));
-            install += &format!(" -f traefik-{kind}.yaml");
+            let file = format!("traefik-{kind}.yaml");
+            let get = command!("{} -n kube-system get {} traefik -o {}", built(old), kind, VALUES);
+
+            commands.push(format!("{get} > {}", word(&file)));
+            install = command!("{} -f {}", built(&install), file);
         }
     }
     commands.push(install);

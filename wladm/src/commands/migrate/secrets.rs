@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use process::terminal::{built, words};
 use serde_json::Value;
 
 use super::inventory::{Inventory, Metadata};
-use super::quote;
 use super::report::Report;
 
 pub(super) fn describe(inventory: &Inventory, old: &str, report: &mut Report) {
-    let mut unowned: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut unowned: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut owned: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut tokens = Vec::new();
     for secret in inventory.all("Secret").iter().filter(|secret| !is_of_old_cluster(secret)) {
@@ -17,12 +17,12 @@ pub(super) fn describe(inventory: &Inventory, old: &str, report: &mut Report) {
         match secret.owner() {
             _ if !secret.annotation("kubernetes.io/service-account.name").is_empty() => tokens.push(label),
             Some(kind) => owned.entry(kind).or_default().push(label),
-            None => unowned.entry(secret.namespace()).or_default().push(quote(secret.name())),
+            None => unowned.entry(secret.namespace()).or_default().push(secret.name()),
         }
     }
 
-    let copy = |(namespace, names): (&str, Vec<String>)| {
-        format!("{old} -n {} get secrets {} -o yaml | kubectl create -f -", quote(namespace), names.join(" "))
+    let copy = |(namespace, names): (&str, Vec<&str>)| {
+        command!("{} -n {} get secrets {} -o yaml | kubectl create -f -", built(old), namespace, words(names))
     };
     let text = "Copy these before you install anything. They include sealing keys, credentials for Git, certificates, \
                 and the passwords that a chart would generate anew.";

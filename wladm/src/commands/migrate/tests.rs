@@ -53,7 +53,107 @@ fn a_nodes_address_cannot_be_an_option_of_ssh() {
     }
 
     assert!(plan(&inventory, "old").unwrap().iter().all(|(_, text)| !text.contains("ProxyCommand")));
-    assert!(file(&inventory, PLAN).contains("ssh agent sudo tar"));
+    assert!(file(&inventory, PLAN).contains("ssh agent 'sudo tar"));
+}
+
+/// Runs `script` in bash, where each tool only records its arguments, and ssh hands its command to a second shell.
+fn calls(script: &str) -> Vec<Vec<String>> {
+    const TOOLS: &str = r#"
+        record() { printf '%s\0' "$@" >"$(mktemp -p calls)"; }
+        old() { record old "$@"; }
+        kubectl() { record kubectl "$@"; }
+        helm() { record helm "$@"; }
+        sudo() { record "$@"; }
+        ssh() { [ "$1" != -- ] || shift; record ssh "$1"; shift; eval "$*"; }
+    "#;
+    let directory = tempfile::tempdir().unwrap();
+    let calls = directory.path().join("calls");
+    std::fs::create_dir(&calls).unwrap();
+
+    let mut bash = std::process::Command::new("bash");
+    let output = bash.args(["-c", &format!("{TOOLS}\n{script}")]).current_dir(&directory).output().unwrap();
+    assert!(output.status.success(), "{script}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(!directory.path().join("marker").exists(), "{script}");
+
+    let arguments = |text: String| text.split_terminator('\0').map(str::to_owned).collect();
+    files::entries(&calls).into_iter().map(|(_, path)| arguments(files::read(&path).unwrap())).collect()
+}
+
+#[test]
+fn bash_gives_each_tool_the_old_clusters_names_as_they_are() {
+    for name in [
+        "a b; touch marker",
+        "$(touch marker)'\"`touch marker`",
+        "a\ntouch marker\n```\n\x1b[2J\\",
+        r"* ~ {a,b} !! \' \x2d",
+        "--kubeconfig=absent",
+    ] {
+        let mut inventory = inventory();
+        for object in inventory.objects.values_mut().flatten() {
+            rename(object, name);
+        }
+
+        let plan = file(&inventory, PLAN);
+        let blocks = plan.split("\n```sh\n").skip(1).map(|block| block.split_once("\n```\n").unwrap().0);
+        let pasted = calls(&Vec::from_iter(blocks).join("\n"));
+        let scripted =
+            ["copy-secrets.sh", "import-volumes.sh"].map(|script| calls(&file(&inventory, script))).concat();
+
+        // `@` stands for the name. One that looks like an option is joined to its flag, or follows `--`.
+        let (of_scripts, others) = if name.starts_with('-') {
+            (
+                [
+                    "old -n=@ get secrets -o yaml -- @",
+                    "wladm volume import --from - --node=@ --class local-path --size 2Gi -- @/@",
+                ],
+                [
+                    "old -n=@ exec -i copy-uploads -- tar -C /data -c .",
+                    "kubectl taint --overwrite node -- @ @=logs:NoSchedule",
+                ],
+            )
+        } else {
+            (
+                [
+                    "old -n @ get secrets @ -o yaml",
+                    "wladm volume import @/@ --from - --node @ --class local-path --size 2Gi",
+                ],
+                [
+                    "old -n @ exec -i copy-uploads -- tar -C /data -c .",
+                    "kubectl taint --overwrite node @ @=logs:NoSchedule",
+                ],
+            )
+        };
+        let call = |line: &str| Vec::from_iter(line.split(' ').map(|word| word.replace('@', name)));
+
+        for line in of_scripts.into_iter().chain(["ssh @", "tar --numeric-owner --xattrs -C /@ -c ."]) {
+            assert!(scripted.contains(&call(line)) && pasted.contains(&call(line)), "{line}\n{scripted:?}");
+        }
+        for line in others.into_iter().chain(["mkdir -p /@", "tar --numeric-owner --xattrs -C /@ -x"]) {
+            assert!(pasted.contains(&call(line)), "{line}\n{pasted:?}");
+        }
+    }
+}
+
+/// Puts `name` in place of the namespace, a node and its address, a claim, a Secret, a taint, and the volumes' paths.
+fn rename(value: &mut Value, name: &str) {
+    const TEXTS: [&str; 9] = [
+        "shop",
+        "agent",
+        "192.0.2.21",
+        "db",
+        "password",
+        "dedicated",
+        "photos",
+        "/storage/db",
+        "/mnt/my photos; reboot",
+    ];
+
+    match value {
+        Value::String(text) if TEXTS.contains(&text.as_str()) => name.clone_into(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| rename(item, name)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| rename(field, name)),
+        _ => {}
+    }
 }
 
 #[test]
@@ -62,8 +162,8 @@ fn the_plan_names_each_difference_and_no_credential() {
     let text = file(&inventory(), PLAN);
 
     for expected in [
-        "ssh 192.0.2.21 sudo tar --numeric-owner --xattrs -C /storage/db -c . | sudo wladm volume import shop/db --from - --node agent --class local-path --size 2Gi\n",
-        r"-C ''\''/mnt/my photos; reboot'\''' -c . | sudo tar --numeric-owner --xattrs -C '/mnt/my photos; reboot' -x",
+        "ssh 192.0.2.21 'sudo tar --numeric-owner --xattrs -C /storage/db -c .' | sudo wladm volume import shop/db --from - --node agent --class local-path --size 2Gi\n",
+        r"-C '\''/mnt/my photos; reboot'\'' -c .' | sudo tar --numeric-owner --xattrs -C '/mnt/my photos; reboot' -x",
         "old -n shop exec -i copy-uploads -- tar",
         "NFS export nas:/media. Set its reclaim policy to Retain",
         "old -n shop get secrets password -o yaml",

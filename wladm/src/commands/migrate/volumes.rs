@@ -1,15 +1,17 @@
 //! Each volume of the old cluster, with the way in which its data reaches the new one.
 
+use std::path::Path;
+
 use api::json::JsonExt;
+use process::terminal::{Argument, built, word};
 use serde_json::{Value, json};
 
 use super::cluster_file::address;
 use super::inventory::{Inventory, Metadata};
+use super::prerequisites;
 use super::report::Report;
-use super::{prerequisites, quote};
 
 pub(super) const COPY_PODS: &str = "copy-pods.yaml";
-const TAR: &str = "tar --numeric-owner --xattrs";
 
 #[derive(Default)]
 struct Lists {
@@ -35,9 +37,8 @@ pub(super) fn describe(inventory: &Inventory, old: &str, report: &mut Report) ->
         "Stop the old pods first. Run each command on a new control plane, before you apply the manifests.";
     let left = lists.host_copies.len() / 2 + lists.pods.len() + lists.others.len();
     if left > 0 {
-        lists.imports.push(format!(
-            "echo 'NOT IMPORTED: {left} other volumes, for which PLAN.md has other steps.' >&2"
-        ));
+        let warning = format!("NOT IMPORTED: {left} other volumes, for which PLAN.md has other steps.");
+        lists.imports.push(command!("echo {}", warning) + " >&2");
     }
     report.script("import-volumes.sh", "Volumes to import", text, lists.imports);
     let text = "Your manifests name these directories, and a new host would start them empty. \
@@ -69,10 +70,8 @@ impl Lists {
         match (claim, path.zip(node)) {
             _ if spec["volumeMode"] == "Block" => self.others.push(format!("{title} is a block device.")),
             (_, Some((path, node))) if is_static => {
-                let path = quote(path);
-                self.host_copies.push(format!("# {title}, on {}", node.name()));
-                self.host_copies
-                    .push(format!("sudo mkdir -p {path} && {} | sudo {TAR} -C {path} -x", read(node, &path)));
+                self.host_copies.push(comment(&title, node.name()));
+                self.host_copies.push(copy_directory(path, node));
             }
             (_, None) if is_static && path.is_some() => {
                 self.others.push(format!(
@@ -102,14 +101,13 @@ impl Lists {
                 ));
             }
             (Some(claim), Some((path, node))) if class.is_some() => {
-                self.imports.push(import(claim, &quote(path), node))
+                self.imports.push(import(claim, path, node))
             }
             (Some(claim), _) => {
                 let pod = copy_pod(claim);
-                let exec =
-                    format!("-n {} exec -i {} -- tar -C /data", quote(claim.namespace()), quote(pod.name()));
-                self.pod_copies.push(format!("# {title}, on {}", storage(spec)));
-                self.pod_copies.push(format!("{old} {exec} -c . | kubectl {exec} -x"));
+                let tar = built(&command!("-n {} exec -i {} -- tar -C /data", claim.namespace(), pod.name()));
+                self.pod_copies.push(comment(&title, &storage(spec)));
+                self.pod_copies.push(command!("{} {} -c . | kubectl {} -x", built(old), tar, tar));
                 self.pods.push(pod);
             }
         }
@@ -145,27 +143,48 @@ fn home<'a>(inventory: &'a Inventory, volume: &Value, claim: Option<&Value>) -> 
     named.or_else(of_pod).or(nodes.first().filter(|_| nodes.len() == 1))
 }
 
-/// The command that writes a directory of an old node as a tar archive. `path` is quoted for that node's shell.
-fn read(node: &Value, path: &str) -> String {
-    let path = if path.starts_with('\'') { quote(path) } else { path.to_owned() };
-    format!("ssh {} sudo {TAR} -C {path} -c .", quote(address(node)))
+/// The line above a command. It is quoted, because an interactive zsh has no comments by default.
+fn comment(title: &str, place: &str) -> String {
+    format!("# {}", word(&format!("{title}, on {place}")))
+}
+
+/// A volume's directory as its node finds it. A relative path starts at the kubelet's working directory.
+fn absolute(path: &str) -> String {
+    Path::new("/").join(path).display().to_string()
+}
+
+/// The command that writes a directory of an old node as a tar archive.
+fn read(node: &Value, path: &str) -> Argument {
+    // One argument of ssh, so that it is quoted for both shells.
+    let tar = command!("sudo tar --numeric-owner --xattrs -C {} -c .", absolute(path));
+    built(&command!("ssh {} {}", address(node), tar))
+}
+
+fn copy_directory(path: &str, node: &Value) -> String {
+    let directory = absolute(path);
+    command!(
+        "sudo mkdir -p {} && {} | sudo tar --numeric-owner --xattrs -C {} -x",
+        directory,
+        read(node, path),
+        directory
+    )
 }
 
 fn import(claim: &Value, path: &str, node: &Value) -> String {
     let spec = &claim["spec"];
-    let mut command = format!(
-        "{} | sudo wladm volume import {}/{} --from - --node {} --class {} --size {}",
+    let is_exclusive = spec["accessModes"][0] == "ReadWriteOncePod";
+    let access_mode = if is_exclusive { "--access-mode ReadWriteOncePod" } else { "" };
+
+    command!(
+        "{} | sudo wladm volume import {}/{} --from - --node {} --class {} --size {} {}",
         read(node, path),
-        quote(claim.namespace()),
-        quote(claim.name()),
-        quote(node.name()),
-        quote(spec["storageClassName"].str()),
-        quote(spec["resources"]["requests"]["storage"].str()),
-    );
-    if spec["accessModes"][0] == "ReadWriteOncePod" {
-        command += " --access-mode ReadWriteOncePod";
-    }
-    command
+        claim.namespace(),
+        claim.name(),
+        node.name(),
+        spec["storageClassName"].str(),
+        spec["resources"]["requests"]["storage"].str(),
+        built(access_mode),
+    )
 }
 
 fn storage(spec: &Value) -> String {
