@@ -69,8 +69,8 @@ pub(crate) fn ensure_free(addresses: impl IntoIterator<Item = (SocketAddr, Proto
 
 fn bind(address: SocketAddr, protocol: Protocol) -> Result<OwnedFd> {
     let (bound, flags) = match protocol {
-        Protocol::Tcp => (TcpListener::bind(address).map(OwnedFd::from), "-tlnp"),
-        Protocol::Udp => (UdpSocket::bind(address).map(OwnedFd::from), "-uanp"),
+        Protocol::Tcp => (TcpListener::bind(address).map(OwnedFd::from), "tlnp"),
+        Protocol::Udp => (UdpSocket::bind(address).map(OwnedFd::from), "uanp"),
     };
 
     let suffix = protocol.suffix();
@@ -78,8 +78,8 @@ fn bind(address: SocketAddr, protocol: Protocol) -> Result<OwnedFd> {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             let port = address.port();
             bail!(
-                "port {port}{suffix} of this machine is taken; `{} {flags} sport = {port}` shows by whom",
-                suggest::as_root("ss")
+                "port {port}{suffix} of this machine is taken; `{}` shows by whom",
+                suggest::as_root(&command!("ss -{} sport = {}", flags, port))
             )
         }
         bound => bound.with_context(|| format!("cannot listen on {address}{suffix}")),

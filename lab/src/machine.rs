@@ -148,7 +148,7 @@ pub(crate) fn enter(lab: &Lab, name: &str) -> Result<()> {
     lab.machine(name)?;
     let Some(init) = init_of(lab, name) else {
         ensure!(init_of(lab, GATEWAY).is_some(), "the lab is stopped; `{}` starts it", lab.suggest("start"));
-        bail!("{name} does not run; `{}` starts it", lab.suggest(&format!("node start {name}")));
+        bail!("{name} does not run; `{}` starts it", lab.suggest(&command!("node start {}", name)));
     };
     Cgroup::of(&lab.name, Some(name))?.enter_daemons()?;
     let open = |(kind, flag): &(&str, CloneFlags)| {

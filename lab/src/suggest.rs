@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use deploy::command::is_in_path;
-pub(crate) use deploy::suggestion::quote;
 use nix::unistd::Uid;
+use process::terminal::{Argument, built};
 
 use crate::sudo;
 
 pub(crate) const DEFAULT_NAME: &str = "lab";
 pub(crate) const DEFAULT_STATE_DIRECTORY: &str = "/var/lib/windlass";
 
-/// The command `wladm lab SUBCOMMAND` for the lab in `directory`.
+/// The command `wladm lab SUBCOMMAND` for the lab in `directory`. A `subcommand` with a name in it comes from `command!`.
 pub(crate) fn lab(directory: &Path, subcommand: &str) -> String {
     let wladm = std::env::current_exe().unwrap_or_else(|_| "wladm".into());
     let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
@@ -20,7 +20,7 @@ pub(crate) fn lab(directory: &Path, subcommand: &str) -> String {
 
 /// Adds sudo to a command, if the user needs it.
 pub(crate) fn as_root(command: &str) -> String {
-    format!("{}{command}", Shell::current().sudo())
+    command!("{} {}", Shell::current().sudo(), built(command))
 }
 
 /// Returns kubectl if it is installed, and otherwise the wlctl in `binaries`.
@@ -61,26 +61,27 @@ impl Shell {
         Self { needs_sudo: true, path: vec!["/usr/bin".into()], default_lab }
     }
 
-    fn sudo(&self) -> &'static str {
-        if self.needs_sudo { "sudo " } else { "" }
+    fn sudo(&self) -> Argument {
+        built(if self.needs_sudo { "sudo" } else { "" })
     }
 
     fn lab(&self, wladm: &Path, directory: &Path, subcommand: &str) -> String {
-        let mut command = format!("{}{} lab", self.sudo(), self.binary(wladm));
+        let mut command = command!("{} {} lab", self.sudo(), built(&self.binary(wladm)));
         if let Some(name) = directory.file_name().filter(|name| Some(*name) != self.default_lab.file_name()) {
-            command += &format!(" --name {}", name.display());
+            command = command!("{} --name {}", built(&command), name.display());
         }
         if let Some(parent) = directory.parent().filter(|parent| Some(*parent) != self.default_lab.parent()) {
-            command += &format!(" --state-dir {}", quote(parent));
+            command = command!("{} --state-dir {}", built(&command), parent.display());
         }
-        format!("{command} {subcommand}")
+        command!("{} {}", built(&command), built(subcommand))
     }
 
     /// The binary's name if that finds this very file, and otherwise its path.
     fn binary(&self, binary: &Path) -> String {
         let name = Path::new(binary.file_name().unwrap_or_default());
         let found = self.path.iter().find_map(|directory| directory.join(name).canonicalize().ok());
-        quote(if found.as_deref() == Some(binary) { name } else { binary })
+        let spelling = if found.as_deref() == Some(binary) { name } else { binary };
+        command!("{}", spelling.display())
     }
 }
 

@@ -57,10 +57,10 @@ fn upgrade_all(lab: &Lab, binaries: Binaries, options: Options) -> Result<()> {
         if let Err(error) = upgrade_node(lab, machine, &binaries, options) {
             ensure!(index > 0, error);
             bail!(
-                "{error:#}\nThe nodes before {} are upgraded. Run the command again to go on, or with `--bin-dir {}` \
+                "{error:#}\nThe nodes before {} are upgraded. Run the command again to go on, or with `{}` \
                  to go back.",
                 machine.name,
-                lab.binaries.directory.display()
+                command!("--bin-dir {}", lab.binaries.directory.display())
             );
         }
     }
@@ -83,7 +83,7 @@ fn ensure_all_run(lab: &Lab, new: &Binaries) -> Result<()> {
         ensure!(
             state == "running",
             "{name} is {state}: run `{}` first",
-            lab.suggest(&format!("node {remedy} {name}"))
+            lab.suggest(&command!("node {} {}", remedy, name))
         );
         let binaries = machine.services.iter().filter_map(|service| service.pid);
         for binary in binaries.filter_map(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok()) {

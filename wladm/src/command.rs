@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, anyhow, bail};
+use process::terminal::word;
 
 /// Debian's package for each tool that wladm or a node runs.
 const PACKAGES: [(&str, &str); 8] = [
@@ -95,8 +96,11 @@ fn result_of<A: AsRef<OsStr>>(
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let words: Vec<_> = arguments.iter().map(|word| word.as_ref().to_string_lossy()).collect();
-    bail!("`{binary} {}` failed: {}", words.join(" "), failure_message(&output))
+
+    // These are the words that ran, options among them, so they are only quoted.
+    let arguments = arguments.iter().map(|argument| word(&argument.as_ref().to_string_lossy()));
+    let line = Vec::from_iter([word(binary)].into_iter().chain(arguments)).join(" ");
+    bail!("`{line}` failed: {}", failure_message(&output))
 }
 
 /// As [`run`], for a command line whose words are separated by spaces.

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User};
+use process::terminal::built;
 
 use crate::command::is_in_path;
 use crate::sudo::{self, HomeKubeconfig};
@@ -29,7 +30,7 @@ pub(crate) use suggest;
 pub fn adapt(message: &str) -> String {
     let wladm = match sudo::user() {
         // On RHEL, sudo's PATH lacks /usr/local/bin.
-        Some(_) => format!("sudo {}", binary("wladm")),
+        Some(_) => command!("sudo {}", binary("wladm")),
         None if Uid::effective().is_root() => "wladm".to_owned(),
         None => "sudo wladm".to_owned(),
     };
@@ -38,8 +39,8 @@ pub fn adapt(message: &str) -> String {
 
 /// The command that runs wlctl with a kubeconfig that only this process's user can read.
 pub(crate) fn wlctl_with(kubeconfig: &Path) -> String {
-    let sudo = if sudo::user().is_some() { "sudo " } else { "" };
-    format!("{sudo}{} --kubeconfig {}", binary("wlctl"), quote(kubeconfig))
+    let sudo = if sudo::user().is_some() { "sudo" } else { "" };
+    command!("{} {} --kubeconfig {}", built(sudo), binary("wlctl"), kubeconfig.display())
 }
 
 /// Root's default kubeconfig. After `sudo -E` or `su -m`, `HOME` is another user's.
@@ -48,12 +49,9 @@ pub(crate) fn root_kubeconfig() -> Option<PathBuf> {
     Some(home.or_else(|| Some(User::from_uid(Uid::from_raw(0)).ok()??.dir))?.join(".kube/config"))
 }
 
-/// Quotes a word for a shell, if it needs that.
+/// Quotes a word for a shell, if it needs that. A whole command comes from [`process::command!`].
 pub fn quote(word: impl AsRef<Path>) -> String {
-    let word = word.as_ref().to_string_lossy();
-    let is_plain =
-        word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./=:,@".contains(character));
-    if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    process::terminal::word(&word.as_ref().to_string_lossy())
 }
 
 /// The command by which the user reaches the cluster of this control plane. Elsewhere, their kubeconfig is unknown.
@@ -74,13 +72,14 @@ fn wlctl() -> String {
         (None, Some(paths)) => is_admin(paths.into()),
         (None, None) => std::env::home_dir().is_some_and(|home| is_admin(home.join(".kube/config"))),
     };
-    if is_default { binary("wlctl") } else { wlctl_with(admin) }
+    if is_default { command!("{}", binary("wlctl")) } else { wlctl_with(admin) }
 }
 
 /// A binary's name or, if `PATH` lacks it, its path beside this wladm.
 fn binary(name: &str) -> String {
     let sibling = std::env::current_exe().ok().map(|own| own.with_file_name(name));
-    sibling.filter(|path| path.exists() && !is_in_path(name)).map_or_else(|| name.to_owned(), quote)
+    let sibling = sibling.filter(|path| path.exists() && !is_in_path(name));
+    sibling.map_or_else(|| name.to_owned(), |path| path.display().to_string())
 }
 
 fn respell(message: &str, wladm: &str, wlctl: impl Fn() -> String) -> String {

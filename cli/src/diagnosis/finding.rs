@@ -1,5 +1,6 @@
 //! The result types of a diagnosis.
 
+use process::terminal::built;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
@@ -186,7 +187,7 @@ impl Cause {
             Some(link) => command!("wlctl -n {}", link.namespace),
             None => "wlctl".to_owned(),
         };
-        Self { command: Some(format!("{wlctl} {arguments}")), ..self }
+        Self { command: Some(command!("{} {}", built(&wlctl), built(arguments))), ..self }
     }
 
     /// The last pod on the chain.

@@ -112,9 +112,11 @@ impl ConnectionArgs {
         ];
 
         let mut command = if has_sudo { "sudo wlctl" } else { "wlctl" }.to_owned();
-        command.extend(flags.iter().filter_map(|(name, value)| {
-            Some(format!(" --{name} {}", process::terminal::word(value.as_ref()?)))
-        }));
+        command.extend(
+            flags
+                .iter()
+                .filter_map(|(name, value)| Some(format!(" {}", command!("--{} {}", name, value.as_ref()?)))),
+        );
         command
     }
 }

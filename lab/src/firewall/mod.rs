@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::Result;
 use deploy::command::{is_in_path, run_line};
 use deploy::network::firewall::custom_chains;
+use process::terminal::words;
 use tracing::warn;
 
 use crate::state::Lab;
@@ -29,7 +30,8 @@ pub(crate) fn open(lab: &Lab) -> Result<Vec<String>> {
 
     for chain in custom_chains() {
         if !run_line(&format!("nft list chain {chain}")).is_ok_and(|rules| rules.contains(&bridge)) {
-            let remedy = suggest::as_root(&format!("nft insert rule {chain} iifname {bridge} accept"));
+            let insert = command!("nft insert rule {} iifname {} accept", words(chain.split(' ')), bridge);
+            let remedy = suggest::as_root(&insert);
             warnings.push(format!("the nftables chain `{chain}` may block the lab: run `{remedy}`"));
         }
     }

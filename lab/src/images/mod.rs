@@ -14,13 +14,13 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use deploy::progress::{Progress, Timeout};
+use process::terminal::built;
 
 use self::blob::Blob;
 use self::engine::Engine;
 use self::layout::Layout;
 use self::node::Node;
 use crate::state::Lab;
-use crate::suggest;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -94,9 +94,12 @@ fn read(lab: &Lab, source: &Path, nodes: &[Node<'_>]) -> Result<Layout> {
     }
     ensure!(
         !source.join("oci-layout").exists(),
-        "it is a directory: run `tar -cC {} . | {}`",
-        suggest::quote(source),
-        lab.suggest("image load -")
+        "it is a directory: run `{}`",
+        command!(
+            "tar -cC {} . | {}",
+            std::path::absolute(source)?.display(),
+            built(&lab.suggest("image load -"))
+        )
     );
     let engine = Engine::with_image(&name)?;
     progress.show(&format!("Exporting {name} from {}", engine.binary));

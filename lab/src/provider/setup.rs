@@ -53,7 +53,7 @@ pub(crate) fn apply(lab: &Lab, progress: &mut Progress) -> Result<()> {
         let host = Host::find(&lab.root(name))?.with_context(|| {
             format!(
                 "{name} must reboot first: run `{}`, then this again",
-                lab.suggest(&format!("node stop {name}"))
+                lab.suggest(&command!("node stop {}", name))
             )
         })?;
         write_client_files(lab, machine)?;

@@ -48,8 +48,8 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
         drop(progress);
         println!("The lab {:?} has these empty hosts:", lab.name);
         list_machines(&lab);
-        let wladm = suggest::quote(std::env::current_exe()?);
-        println!("Try: {}", lab.suggest(&format!("exec cp1 -- {wladm} init")));
+        let wladm = std::env::current_exe()?;
+        println!("Try: {}", lab.suggest(&command!("exec cp1 -- {} init", wladm.display())));
         return Ok(());
     }
     let finish = || {

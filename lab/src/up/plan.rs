@@ -13,7 +13,7 @@ use super::reconfigure::sets_grace_period;
 use crate::autoscaling::Autoscaling;
 use crate::family::Family;
 use crate::state::{Lab, LabOptions, Setup};
-use crate::{forwarding, mounts, network, node_group, registry, subnet, suggest};
+use crate::{forwarding, mounts, network, node_group, registry, subnet};
 
 const DEFAULT_SCALE_DOWN_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u32 = 20;
@@ -151,7 +151,7 @@ pub(super) fn unapplied(lab: &Lab, args: &UpArgs, config: Option<&ClusterConfig>
         warnings.push(format!(
             "the lab keeps the binaries in {}; `{}` moves it to the others",
             lab.binaries.directory.display(),
-            lab.suggest(&format!("upgrade --bin-dir {}", suggest::quote(&directory)))
+            lab.suggest(&command!("upgrade --bin-dir {}", directory.display()))
         ));
     }
     Ok(warnings)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Secret;
+use process::terminal::built;
 
 use crate::cluster::token::{self, CONTROL_PLANE_TTL, Token, TokenKind, WORKER_TTL};
 use crate::cluster::{reserved, shared_keys};
@@ -53,8 +54,11 @@ pub async fn run(command: TokenCommand) -> Result<()> {
                 None => TokenKind::Workers,
             };
             let token = Token::create(&client, &host.keys()?, &admits, ttl).await?;
-            let name = node.map(|name| format!(" --name {name}")).unwrap_or_default();
-            let command = join_command(&host, &token) + &name;
+            let join = join_command(&host, &token);
+            let command = match node {
+                Some(name) => command!("{} --name {}", built(&join), name),
+                None => join,
+            };
             // Scripts parse this line.
             println!("{}", if stdout().is_terminal() { crate::suggestion::adapt(&command) } else { command });
             if let Some(public) = host.cluster.public_address(&host.machine).filter(|_| !control_plane) {
@@ -87,9 +91,9 @@ pub async fn run(command: TokenCommand) -> Result<()> {
 
 /// The command by which a host joins through this control plane.
 pub(crate) fn join_command(host: &Host, token: &Token) -> String {
-    let role = if token.key.is_some() { " --control-plane" } else { "" };
+    let role = if token.key.is_some() { "--control-plane" } else { "" };
     let server = SocketAddr::new(host.machine.address, API_PORT).to_string();
     // zsh takes an IPv6 address's brackets for a pattern. A script that splits the output into words would keep quotes.
-    let server = if stdout().is_terminal() { process::terminal::word(&server) } else { server };
-    format!("wladm join {server} --token {token}{role}")
+    let server = if stdout().is_terminal() { command!("{}", server) } else { server };
+    command!("wladm join {} --token {} {}", built(&server), token, built(role))
 }

@@ -83,7 +83,8 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
     let is_forwarded = matches!(symptom, Symptom::Forwarding | Symptom::Service { .. });
     if is_forwarded && !facts.is_forwarding {
         let name = forwarding_sysctl(range.addr().is_ipv4());
-        let remedy = format!("run `sysctl -w {name}=1`, and remove what turns it off from /etc/sysctl.d");
+        let sysctl = command!("sysctl -w {}=1", name);
+        let remedy = format!("run `{sysctl}`, and remove what turns it off from /etc/sysctl.d");
         return Failure::new("ForwardingDisabled", format!("{seen}: {name} is 0"), remedy);
     }
     if let Some(firewall) = facts.forward.as_ref().filter(|_| is_forwarded && !facts.forwards_pods) {

@@ -1,6 +1,7 @@
 //! Finds the host's firewall, and words the commands that open it.
 
 use ipnet::IpNet;
+use process::terminal::{built, word, words};
 use serde_json::Value;
 
 use crate::command::run_line;
@@ -91,28 +92,31 @@ impl Firewall {
     /// How to let the pods of `range` through `hook`.
     pub(crate) fn admit_pods(&self, hook: Hook, range: IpNet) -> String {
         let ip = if range.addr().is_ipv4() { "ip" } else { "ip6" };
-        match (self, hook) {
-            (Self::Firewalld, _) => format!(
-                "run `firewall-cmd --permanent --zone=trusted --add-source={range} && firewall-cmd --reload`"
-            ),
-            (Self::Ufw, Hook::Input) => format!("run `ufw prepend allow from {range}`"),
+        let command = match (self, hook) {
+            (Self::Firewalld, _) => {
+                command!(
+                    "firewall-cmd --permanent --zone=trusted --add-source={} && firewall-cmd --reload",
+                    range
+                )
+            }
+            (Self::Ufw, Hook::Input) => command!("ufw prepend allow from {}", range),
             (Self::Ufw, Hook::Forward) => {
-                format!("run `ufw route prepend allow from {range} && ufw route prepend allow to {range}`")
+                command!("ufw route prepend allow from {} && ufw route prepend allow to {}", range, range)
             }
-            (Self::Iptables(binary), Hook::Input) => {
-                format!("run `{binary} -I INPUT -s {range} -j ACCEPT`, {PERSIST}")
+            (Self::Iptables(binary), Hook::Input) => command!("{} -I INPUT -s {} -j ACCEPT", binary, range),
+            (Self::Iptables(binary), Hook::Forward) => {
+                let rule = |side| command!("{} -I FORWARD -{} {} -j ACCEPT", binary, side, range);
+                ["s", "d"].map(rule).join(" && ")
             }
-            (Self::Iptables(binary), Hook::Forward) => format!(
-                "run `{binary} -I FORWARD -s {range} -j ACCEPT && {binary} -I FORWARD -d {range} -j ACCEPT`, {PERSIST}"
-            ),
-            (Self::Nftables(chain), Hook::Input) => {
-                format!("run `nft insert rule {chain} {ip} saddr {range} accept`, {PERSIST}")
+            (Self::Nftables(chain), _) => {
+                let rule = |side| {
+                    command!("nft insert rule {} {} {} {} accept", words(chain.split(' ')), ip, side, range)
+                };
+                if hook == Hook::Input { rule("saddr") } else { ["saddr", "daddr"].map(rule).join(" && ") }
             }
-            (Self::Nftables(chain), Hook::Forward) => format!(
-                "run `nft insert rule {chain} {ip} saddr {range} accept && nft insert rule {chain} {ip} daddr {range} \
-                 accept`, {PERSIST}"
-            ),
-        }
+        };
+
+        self.persisting(format!("run `{command}`"))
     }
 
     /// How to open `ports` of `protocol`, `tcp` or `udp`, to the other nodes alone: whoever reaches VXLAN's port can
@@ -123,24 +127,35 @@ impl Firewall {
         let command = match self {
             Self::Firewalld => {
                 let rule = |port| {
-                    format!(
-                        "--add-rich-rule='rule family={family} source address=NODES port protocol={protocol} \
-                         port={port} accept'"
-                    )
+                    let rule = format!(
+                        "rule family={family} source address=NODES port protocol={protocol} port={port} accept"
+                    );
+                    format!("--add-rich-rule={}", word(&rule))
                 };
                 let rules = Vec::from_iter(ports.iter().map(rule)).join(" ");
-                format!("firewall-cmd --permanent {rules} && firewall-cmd --reload")
+                command!("firewall-cmd --permanent {} && firewall-cmd --reload", built(&rules))
             }
-            Self::Ufw => format!("ufw prepend allow proto {protocol} from NODES to any port {list}"),
+            Self::Ufw => command!("ufw prepend allow proto {} from NODES to any port {}", protocol, list),
             Self::Iptables(binary) => {
-                format!("{binary} -I INPUT -s NODES -p {protocol} -m multiport --dports {list} -j ACCEPT")
+                command!(
+                    "{} -I INPUT -s NODES -p {} -m multiport --dports {} -j ACCEPT",
+                    binary,
+                    protocol,
+                    list
+                )
             }
             Self::Nftables(chain) => {
-                format!("nft insert rule {chain} {ip} saddr NODES {protocol} dport '{{ {list} }}' accept")
+                let chain = words(chain.split(' '));
+                let set = format!("{{ {list} }}");
+                command!("nft insert rule {} {} saddr NODES {} dport {} accept", chain, ip, protocol, set)
             }
         };
 
-        let remedy = format!("run `{command}` with each other node's address as NODES");
+        self.persisting(format!("run `{command}` with each other node's address as NODES"))
+    }
+
+    /// Adds how to keep a rule across reboots, unless the firewall does so itself.
+    fn persisting(&self, remedy: String) -> String {
         if matches!(self, Self::Firewalld | Self::Ufw) { remedy } else { format!("{remedy}, {PERSIST}") }
     }
 }

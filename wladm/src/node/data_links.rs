@@ -6,13 +6,13 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use process::terminal::words;
 
 use super::host::Host;
 use super::mounts::{self, MountTable};
 use super::preflight::Problems;
 use super::selinux;
 use crate::files::below;
-use crate::suggestion::quote;
 
 /// Holds the data, or the links to it.
 pub(super) const DEFAULT: &str = "/var/lib/windlass";
@@ -42,9 +42,10 @@ pub(crate) fn inherited(wanted: Option<PathBuf>) -> Option<PathBuf> {
 pub(crate) fn missing_disks(host: &Host) -> Vec<(String, String)> {
     let dangling = dangling_links(&host.root);
     if let Some((link, target)) = dangling.first() {
-        let targets = Vec::from_iter(dangling.iter().map(|(_, target)| quote(target))).join(" ");
+        let targets = words(dangling.iter().map(|(_, target)| target.display()));
+        let mkdir = command!("mkdir -p -m 700 {}", targets);
         let remedy = format!(
-            "{}. Only if the disk is lost for good, run `mkdir -p -m 700 {targets}` there, and restore its data",
+            "{}. Only if the disk is lost for good, run `{mkdir}` there, and restore its data",
             how_to_mount(host.root.as_path(), target, &host.machine.name)
         );
         return vec![(leads_nowhere(link, target), remedy)];
@@ -83,10 +84,10 @@ pub(crate) fn problems(root: &Path, directory: Option<&Path>) -> Problems {
     let dangling = dangling_links(root);
     if let Some((link, target)) = dangling.first() {
         problems.push(format!(
-            "{}: {}. To start without the earlier data, run `rm {}` there",
+            "{}: {}. To start without the earlier data, run `{}` there",
             leads_nowhere(link, target),
             how_to_mount(root, target, "this host"),
-            Vec::from_iter(dangling.iter().map(|(link, _)| quote(link))).join(" ")
+            command!("rm {}", words(dangling.iter().map(|(link, _)| link.display())))
         ));
     }
 

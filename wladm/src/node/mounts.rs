@@ -128,7 +128,7 @@ impl ConfiguredMount {
         let options = fields.nth(1).unwrap_or_default();
 
         Some(Self {
-            command: format!("mount {}", crate::suggestion::quote(&point)),
+            command: command!("mount {}", point.display()),
             is_automatic: !has_option(options, "noauto") || has_option(options, "x-systemd.automount"),
             point,
         })
@@ -143,7 +143,7 @@ impl ConfiguredMount {
 
         Some(Self {
             point: Path::new("/").join(point),
-            command: format!("systemctl start {}", crate::suggestion::quote(name)),
+            command: command!("systemctl start {}", name),
             is_automatic: is_enabled(name) || is_enabled(&automount),
         })
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use anyhow::Result;
+use process::terminal::built;
 
 use crate::diagnosis::{Diagnosis, Verdict};
 use crate::failures::status_code;
@@ -75,15 +76,17 @@ pub(super) fn render(session: &Session, diagnoses: &[Diagnosis], all_namespaces:
     }
     let rows: Vec<_> = rows.iter().map(|row| row[usize::from(!all_namespaces)..].to_vec()).collect();
     let namespace = if all_namespaces { "NAMESPACE" } else { &session.namespace };
-    let scope =
-        if all_namespaces || session.is_namespace_given { format!(" -n {namespace}") } else { String::new() };
+    let why = if all_namespaces || session.is_namespace_given {
+        command!("{} why NAME -n {}", built(&session.invocation), namespace)
+    } else {
+        command!("{} why NAME", built(&session.invocation))
+    };
     let total = diagnoses.len();
     let mut text = match rows.len() - 1 {
         0 => format!("No known problem in {total} objects.\n"),
         count => format!(
-            "{}\n{count} of {total} objects need attention. For evidence and a remedy, run `{} why NAME{scope}`.\n",
-            Columns::with_gap(3).render(&rows),
-            session.invocation
+            "{}\n{count} of {total} objects need attention. For evidence and a remedy, run `{why}`.\n",
+            Columns::with_gap(3).render(&rows)
         ),
     };
     let others = if all_namespaces { "" } else { "other namespaces (-A), " };

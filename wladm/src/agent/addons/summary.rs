@@ -83,8 +83,12 @@ pub(super) fn of_request(error: client::Error, object: &Value) -> anyhow::Error 
         Some(field) => format!(": {field} is not base64"),
         None => without_bare_keys(summarize(&message), object),
     };
-    let command = if object.is_null() { "delete" } else { "apply --server-side" };
-    anyhow!("rejected{code}{summary} (for the whole message, run `wlctl {command} --dry-run=server`)")
+    let command = if object.is_null() {
+        "wlctl delete --dry-run=server"
+    } else {
+        "wlctl apply --server-side --dry-run=server"
+    };
+    anyhow!("rejected{code}{summary} (for the whole message, run `{command}`)")
 }
 
 /// The entry of a Secret or ConfigMap that is not base64, which the API server does not name.

@@ -55,7 +55,7 @@ pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) ->
     claim.save(&client, node.as_ref()).await?;
     let addresses = comma_separated(wanted);
     println!("{name} may move to {addresses}. If its old address is gone, it does so within a minute.");
-    suggest!("Otherwise run there: wladm address change --address {addresses}");
+    suggest!("Otherwise run there: {}", command!("wladm address change --address {}", addresses));
     Ok(())
 }
 

@@ -150,7 +150,7 @@ async fn shared_address(host: &Host) -> Option<String> {
 fn print_next_steps(host: &Host) {
     let address = host.machine.address;
     println!("\nOn each worker that reaches no control plane at a known address, run:");
-    suggest!("  wladm address reconnect {address}");
+    suggest!("  {}", command!("wladm address reconnect {}", address));
     let server = SocketAddr::new(address, API_PORT);
     println!(
         "In kubeconfigs on other machines that name the old address, set the server to https://{server}"

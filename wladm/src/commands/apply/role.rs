@@ -50,7 +50,8 @@ pub(super) async fn take(
         for port in [STORE_PORT, STORE_PEER_PORT, API_PORT] {
             ensure!(
                 TcpListener::bind((host.machine.address, port)).is_ok(),
-                "TCP port {port} is in use: stop what `ss -tlnp sport = {port}` shows"
+                "TCP port {port} is in use: stop what `{}` shows",
+                command!("ss -tlnp sport = {}", port)
             );
         }
         ensure!(

@@ -263,9 +263,11 @@ fn as_root(script: &str, has_password: bool) -> String {
 
 impl std::fmt::Display for Unreachable {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let words = destination_arguments(&self.0).into_iter().filter(|word| word != "--");
-        let words = Vec::from_iter(words.map(|word| process::terminal::word(&word)));
-        write!(formatter, "cannot log in; run `ssh {}` to see why", words.join(" "))
+        let ssh = match &destination_arguments(&self.0)[..] {
+            [port, _, destination] => command!("ssh -p {} {}", port.trim_start_matches("-p"), destination),
+            arguments => command!("ssh {}", process::terminal::words(arguments.last())),
+        };
+        write!(formatter, "cannot log in; run `{ssh}` to see why")
     }
 }
 

@@ -269,8 +269,8 @@ impl<'a> Connection<'a> {
                 None => upload_helper(&shell, source).await?,
             };
         // upload.sh deletes a helper that no run has begun to use for a day.
-        let version =
-            shell.run(&format!("touch -c {helper} || :; echo; exec {helper} --version"), "", &[]).await?;
+        let script = command!("touch -c -- {} || : && echo && exec {} --version", helper, helper);
+        let version = shell.run(&script, "", &[]).await?;
         Ok(Some(Self { shell, source, helper, release: release::version(&version), identity }))
     }
 
@@ -282,7 +282,8 @@ impl<'a> Connection<'a> {
     fn script(&self) -> String {
         let helper = &self.helper;
         let error = "wladm: another command has changed this host meanwhile: run this one again";
-        format!("[ -x {helper} ] || {{ echo '{error}' >&2; exit 1; }}; exec {helper} apply-step")
+        let run = command!("test -x {} && exec {} apply-step", helper, helper);
+        format!("{run}; echo '{error}' >&2; exit 1")
     }
 
     /// The host's copy of the record, of which a helper of the first 0.3.0 sends too little.
@@ -295,13 +296,14 @@ impl<'a> Connection<'a> {
 /// Returns the helper's path.
 async fn upload_helper(shell: &Shell<'_>, source: &Source) -> Result<String> {
     let sha256 = &source.manifest.binaries[WLADM].sha256;
-    let script = format!("set -- {sha256} {}\n{}", directories(), include_str!("upload.sh"));
+    let script = command!("set -- {} {}", sha256, directories()) + "\n" + include_str!("upload.sh");
     shell.run(&script, "", &[source.directory.join(WLADM)]).await
 }
 
 /// Returns `None` for an empty host that is to stay so.
 async fn probe(shell: &Shell<'_>) -> Result<Option<Probe>> {
-    let line = shell.run(&format!("set -- {}\n{}", directories(), include_str!("probe.sh")), "", &[]).await?;
+    let script = command!("set -- {}", directories()) + "\n" + include_str!("probe.sh");
+    let line = shell.run(&script, "", &[]).await?;
     let words = Vec::from_iter(line.split(' ').map(str::to_owned));
     let [architecture, state, identity, helpers @ ..] = &words[..] else {
         bail!("unexpected output from the login shell: {line:?}");
@@ -313,6 +315,6 @@ async fn probe(shell: &Shell<'_>) -> Result<Option<Probe>> {
     }))
 }
 
-fn directories() -> String {
-    release::staging_directories().map(|path| path.display().to_string()).join(" ")
+fn directories() -> process::terminal::Argument {
+    process::terminal::words(release::staging_directories().map(|path| path.display().to_string()))
 }

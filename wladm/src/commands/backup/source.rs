@@ -12,7 +12,6 @@ use crate::backups::reserve::Reserve;
 use crate::backups::s3::{self, Bucket};
 use crate::config::{S3Config, S3Url, read_text};
 use crate::node::host::Host;
-use crate::suggestion::quote;
 use crate::text::Text;
 
 /// Where downloads go unless TMPDIR is set. /tmp is often in memory.
@@ -66,11 +65,14 @@ impl SourceArgs {
     /// The arguments by which another command opens `location` in the same way, quoted for a shell.
     pub(super) fn arguments_for(&self, location: &Path) -> String {
         let S3Args { s3_endpoint, s3_region, s3_ca_file, s3_virtual_hosted } = &self.s3;
-        let mut words = vec![quote(location)];
-        words.extend(self.identity.iter().map(|file| format!("--identity {}", quote(file))));
-        words.extend(s3_endpoint.iter().map(|url| format!("--s3-endpoint {}", quote(url))));
-        words.extend(s3_region.iter().map(|region| format!("--s3-region {}", quote(region))));
-        words.extend(s3_ca_file.iter().map(|file| format!("--s3-ca-file {}", quote(file))));
+        // Options follow the location, so `--` cannot protect it.
+        let prefix = if location.to_string_lossy().starts_with('-') { "./" } else { "" };
+
+        let mut words = vec![command!("{}{}", prefix, location.display())];
+        words.extend(self.identity.iter().map(|file| command!("--identity {}", file.display())));
+        words.extend(s3_endpoint.iter().map(|url| command!("--s3-endpoint {}", url)));
+        words.extend(s3_region.iter().map(|region| command!("--s3-region {}", region)));
+        words.extend(s3_ca_file.iter().map(|file| command!("--s3-ca-file {}", file.display())));
         words.extend(s3_virtual_hosted.then(|| "--s3-virtual-hosted".to_owned()));
         words.join(" ")
     }

@@ -208,7 +208,8 @@ fn check(host: &Host, entry: &Revocation, force: bool) -> Result<()> {
         );
         ensure!(
             entry.public_key.is_none() || force,
-            "{node} may have renewed this certificate with another key: use --node {node}, or add --force"
+            "{node} may have renewed this certificate with another key: use {}, or add --force",
+            command!("--node {}", node)
         );
     }
     for leaf in
@@ -263,7 +264,8 @@ async fn forget_key(client: &Client, name: &str, force: bool) -> Result<()> {
     let (claim, node) = claims::find(client, name).await?;
     ensure!(
         claim.is_some() || node.is_some() || force,
-        "the cluster has no node {name}. If it was deleted, use --node {name} --force"
+        "the cluster has no node {name}. If it was deleted, use {}",
+        command!("--node {} --force", name)
     );
     let Some(mut claim) = claim else { return Ok(()) };
     (claim.key, claim.requested) = (String::new(), Timestamp::now());

@@ -56,8 +56,12 @@ pub(super) async fn run(hub: &Cluster, args: &LeaveArgs) -> Result<()> {
         None => println!("The hub has no member {name}."),
     }
     let member = member.with_context(|| {
-        let flag = if args.delete_workloads { " --delete-workloads" } else { "" };
-        format!("cannot clean up the member: {unrevoked}. When it is back, run `{again}{flag}`")
+        let again = if args.delete_workloads {
+            command!("wladm federation leave {} --member-kubeconfig FILE --delete-workloads", name)
+        } else {
+            again
+        };
+        format!("cannot clean up the member: {unrevoked}. When it is back, run `{again}`")
     })?;
     if let Some(other) = member.hub_id().await?.filter(|other| *other != hub.id) {
         bail!("that cluster is a member of another hub ({other}), so nothing in it was changed");

@@ -96,8 +96,10 @@ impl Summary {
         let workers = comma_separated(self.skipped.iter().chain(failed));
         if !workers.is_empty() {
             lines.push(format!(
-                "Fix that and run the command again, or add --skip {workers}. `wladm apply` skips the workers that \
-                 its file does not list."));
+                "Fix that and run the command again, or add {}. `wladm apply` skips the workers that \
+                 its file does not list.",
+                command!("--skip {}", workers)
+            ));
         }
         if is_complete { Ok(lines.join("\n")) } else { bail!(lines.join("\n")) }
     }

@@ -99,17 +99,18 @@ async fn drain_node(name: &str, grace: GracePeriod, timeout: Timeout) -> Result<
     let survey = repair::survey(&host, &client, timeout).await?;
     strays::ensure_none(&survey, name)?;
     strays::warnings(&survey, &node).iter().for_each(|warning| eprintln!("{warning}"));
+    let uncordon = command!("wlctl uncordon {}", name);
     if survey.silence(name).is_some() {
         let directory = survey.directory.display();
         suggest!(
-            "{name} is drained. Check {directory} there before you retire it. To use it again: wlctl uncordon {name}"
+            "{name} is drained. Check {directory} there before you retire it. To use it again: {uncordon}"
         );
         return Ok(());
     }
 
     let is_control_plane = host.cluster.control_planes.iter().any(|one| one.name == name);
     let condition = if is_control_plane { " if a majority of the control planes stays up" } else { "" };
-    suggest!("{name} is drained, and can be switched off{condition}. To use it again: wlctl uncordon {name}");
+    suggest!("{name} is drained, and can be switched off{condition}. To use it again: {uncordon}");
     Ok(())
 }
 

@@ -134,8 +134,8 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     println!("This host is reset. Backups and the data of persistent volumes were kept.");
     if let Some(host) = found.filter(|host| args.force && host.joined || !host.machine.control_plane) {
         suggest!(
-            "If the cluster still lists it, run on a control plane: wladm node remove {} --force",
-            host.machine.name
+            "If the cluster still lists it, run on a control plane: {}",
+            command!("wladm node remove {} --force", host.machine.name)
         );
     }
     Ok(())

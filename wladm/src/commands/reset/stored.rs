@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use process::terminal::words;
 
 use crate::backups::catalog;
 use crate::files;
 use crate::machine::STORE_DATA;
 use crate::node::host::Host;
-use crate::suggestion::quote;
 
 /// How many volumes a message names.
 const MAX_NAMED: usize = 10;
@@ -29,12 +29,13 @@ pub(super) fn ensure_spared(host: &Host, deleted: &[PathBuf]) -> Result<()> {
         let Some(above) = deleted.iter().find(|above| directory.starts_with(above)) else { continue };
         let entries = files::entries(&directory).into_iter();
         let data = entries.filter(|(name, _)| name.starts_with("pvc-") || catalog::is_archive(name));
-        let paths = Vec::from_iter(data.map(|(_, path)| quote(path))).join(" ");
+        let paths = Vec::from_iter(data.map(|(_, path)| path.display().to_string()));
         if !paths.is_empty() {
+            let saved = host.path("/var/lib/windlass/saved");
             bail!(
-                "a reset deletes {}, which holds volumes or backups: first run `mkdir -p -m 700 {1} && mv {paths} {1}` on {2}",
+                "a reset deletes {}, which holds volumes or backups: first run `{}` on {}",
                 above.display(),
-                quote(host.path("/var/lib/windlass/saved")),
+                command!("mkdir -p -m 700 {} && mv {} {}", saved.display(), words(paths), saved.display()),
                 host.machine.name
             );
         }

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use process::terminal::built;
+
 use super::Findings;
 use crate::node::host::Host;
 use crate::node::runtime::cni::THIRD_PARTY_PLUGINS as USUAL_PLUGINS;
@@ -25,9 +27,11 @@ pub(super) fn examine(host: &Host) -> Findings {
         )
     }));
     if Containerd::on(host).is_none() && !Path::new(USUAL_PLUGINS).join("ptp").exists() {
+        let plugins = command!("{}/", installed) + "*";
+        let link = command!("mkdir -p {} && ln -s {} {}", USUAL_PLUGINS, built(&plugins), USUAL_PLUGINS);
         findings.warnings.push(format!(
             "the CNI plugins are in {installed}, and a runtime looks in {USUAL_PLUGINS} unless configured otherwise: \
-             if the node stays NotReady, run `mkdir -p {USUAL_PLUGINS} && ln -s {installed}/* {USUAL_PLUGINS}`"
+             if the node stays NotReady, run `{link}`"
         ));
     }
     findings

@@ -16,7 +16,6 @@ use crate::node::journal::JournalFile;
 use crate::node::mounts::{self, MountTable};
 use crate::node::supervisor::Supervisor;
 use crate::node::{pod_traces, release};
-use crate::suggestion::quote;
 
 /// Emptied at boot or by age; see file-hierarchy(7).
 const TEMPORARY: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/dev"];
@@ -388,8 +387,8 @@ impl<'a> Directory<'a> {
         {
             return Some(format!(
                 "has no parent directory: correct the path, or mount its disk. If the path is right, run \
-                 `mkdir -p {}` on this host",
-                quote(parent)
+                 `{}` on this host",
+                command!("mkdir -p {}", parent.display())
             ));
         }
 

@@ -9,7 +9,6 @@ use defaults::path::{KUBELET_ROOT, POD_LOGS};
 use super::{Findings, Proposal};
 use crate::files::below;
 use crate::node::pod_traces;
-use crate::suggestion::quote;
 
 /// A way to install Kubernetes.
 pub(crate) struct Distribution {
@@ -105,12 +104,14 @@ pub(super) fn examine(root: &Path, proposal: &Proposal) -> Findings {
 
     for kubelet in BTreeSet::from([kubelet.as_path(), Path::new(KUBELET_ROOT)]) {
         if pod_traces::directories(&below(root, kubelet)).iter().any(|(uid, _)| is_foreign(uid)) {
+            let pods = kubelet.join("pods");
+            let aside = kubelet.with_added_extension("old-pods");
             findings.problems.push(format!(
-                "{0} holds pods of another cluster, whose files the kubelet would delete. First copy that cluster's \
+                "{} holds pods of another cluster, whose files the kubelet would delete. First copy that cluster's \
                  volumes to a safe place. Then uninstall it, and reboot. If the directory remains, run \
-                 `mv -T {0} {1}` on this host",
-                quote(kubelet.join("pods")),
-                quote(kubelet.with_added_extension("old-pods"))
+                 `{}` on this host",
+                pods.display(),
+                command!("mv -T {} {}", pods.display(), aside.display())
             ));
         }
     }

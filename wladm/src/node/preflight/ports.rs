@@ -42,13 +42,16 @@ pub(super) fn in_use(host: &Host) -> Findings {
         .chain([LOCAL_API.port()])
         .chain(ingress::has_controller_service(host).then_some(ingress::CONTROLLER_OPS_PORT))
         .filter(|port| is_in_use(*port, TcpListener::bind))
-        .map(|port| format!("TCP port {port} is in use: stop what `ss -tlnp sport = {port}` shows"))
+        .map(|port| {
+            format!("TCP port {port} is in use: stop what `{}` shows", command!("ss -tlnp sport = {}", port))
+        })
         .collect();
     let is_taken = |port| is_in_use(port, UdpSocket::bind);
     let has_dns = config.has(BuiltIn::Proxy) && config.has(BuiltIn::Dns);
     for (port, is_needed) in [(port::DNS, has_dns), (port::WIREGUARD, config.has_wireguard())] {
         if is_needed && is_taken(port) {
-            problems.push(format!("UDP port {port} is in use: stop what `ss -ulnp sport = {port}` shows"));
+            let ss = command!("ss -ulnp sport = {}", port);
+            problems.push(format!("UDP port {port} is in use: stop what `{ss}` shows"));
         }
     }
     // VXLAN devices can share the port, and a cluster on one link may never need it.

@@ -50,7 +50,8 @@ pub(super) fn exposed_passwords(host: &Host, drop_ins: &[DropIn]) -> Vec<String>
             && host.path(&file.path).metadata().is_ok_and(|metadata| metadata.mode() & 0o004 != 0)
     };
     let note = |DropIn { path, .. }: &DropIn| {
-        format!("Every user of this host can read the registry password in {path}: run `chmod 600 {path}`.")
+        let chmod = command!("chmod 600 {}", path);
+        format!("Every user of this host can read the registry password in {path}: run `{chmod}`.")
     };
     drop_ins.iter().filter(is_exposed).map(note).collect()
 }

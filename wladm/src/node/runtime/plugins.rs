@@ -186,7 +186,8 @@ fn explain(path: &Path, error: &anyhow::Error) -> TrialFailure {
     );
     let remedy = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::PermissionDenied) => {
-            format!("run `chmod +x {path}`, and check that its filesystem is not mounted noexec")
+            let chmod = command!("chmod +x {}", path);
+            format!("run `{chmod}`, and check that its filesystem is not mounted noexec")
         }
         _ => format!(
             "install reference plugins that support CNI {CNI_VERSION}, for this machine's architecture (`{}`), and \

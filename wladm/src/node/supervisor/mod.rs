@@ -104,8 +104,10 @@ impl Supervisor {
     /// Where to read a service's log.
     pub(crate) fn log(self, name: &str) -> String {
         match self {
-            Self::Systemd if crate::sudo::user().is_some() => format!("sudo journalctl -u windlass-{name}"),
-            Self::Systemd => format!("journalctl -u windlass-{name}"),
+            Self::Systemd if crate::sudo::user().is_some() => {
+                command!("sudo journalctl -u windlass-{}", name)
+            }
+            Self::Systemd => command!("journalctl -u windlass-{}", name),
             Self::Lab => format!("{}/{name}.log", lab::LOGS),
         }
     }

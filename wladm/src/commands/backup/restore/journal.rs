@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
+use process::terminal::built;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::archive::Archive;
@@ -14,7 +15,6 @@ use crate::node::data_directory::aside_name;
 use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::services;
-use crate::suggestion::quote;
 
 /// `restore.json`, which exists while a restore is unfinished.
 #[derive(Serialize, Deserialize)]
@@ -57,13 +57,12 @@ pub(crate) fn unfinished_restore(host: &Host) -> Result<Option<Failure>> {
         return Ok(None);
     }
 
-    let source = match journal.arguments {
-        _ if journal.is_local => "--from-local-data".to_owned(),
-        Some(arguments) => arguments,
-        None => quote(&journal.archive),
+    let restore = match &journal.arguments {
+        _ if journal.is_local => command!("wladm restore --from-local-data --yes"),
+        Some(arguments) => command!("wladm restore {} --yes", built(arguments)),
+        None => command!("wladm restore {} --yes", journal.archive.display()),
     };
-    let remedy =
-        format!("unless it is still running, run `wladm restore {source} --yes` on {}", host.machine.name);
+    let remedy = format!("unless it is still running, run `{restore}` on {}", host.machine.name);
     Ok(Some(Failure::new("RestoreUnfinished", "a restore is unfinished", remedy)))
 }
 

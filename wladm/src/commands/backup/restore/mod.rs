@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{ArgGroup, Args};
 use jiff::{SignedDuration, Timestamp};
+use process::terminal::built;
 
 use super::source::SourceArgs;
 use crate::backups::archive::Archive;
@@ -283,8 +284,8 @@ async fn report(
     }
     if journal.former.iter().all(|one| one.address != own.address) {
         suggest!(
-            "\nNo earlier control plane had this address. Run on each worker:\n  wladm address reconnect {}",
-            own.address
+            "\nNo earlier control plane had this address. Run on each worker:\n  {}",
+            command!("wladm address reconnect {}", own.address)
         );
     }
     let mut lost: Vec<_> =
@@ -310,6 +311,6 @@ async fn report(
         println!(
             "\nVolumes keep their present data. To fill those that have none, run this once their nodes have joined:"
         );
-        suggest!("  wladm restore --volumes {}", source.arguments_for(&archive.path));
+        suggest!("  {}", command!("wladm restore --volumes {}", built(&source.arguments_for(&archive.path))));
     }
 }
