@@ -161,6 +161,21 @@ async fn ensure_idle(host: &Host) -> Result<()> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_host_with_pods_rejects_a_start_over() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.machine.control_plane = false;
+        let processes =
+            host.path("/sys/fs/cgroup/kubepods/pod0f6e2d1c-3b4a-4c5d-8e7f-9a0b1c2d3e4f/cgroup.procs");
+
+        crate::files::write_public(&processes, "").unwrap();
+        ensure_idle(&host).await.unwrap();
+
+        crate::files::write_public(&processes, "4711\n").unwrap();
+        assert!(ensure_idle(&host).await.unwrap_err().to_string().contains("runs pods"));
+    }
+
     #[test]
     fn a_request_is_for_the_installation_that_was_inspected() {
         let host = Host::example(Path::new("/nonexistent"));
