@@ -6,6 +6,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::hosts::Hosts;
 use super::precondition::Precondition;
 use super::remote::{Invitation, Request};
+use super::skipped::Skipped;
 use super::step::Step;
 use crate::commands::model::file::{ClusterFile, HostSpec, Role, State};
 use crate::commands::model::first_run::{self, FirstRun};
@@ -24,6 +25,7 @@ pub(super) struct Executor<'a, H> {
     pub file: &'a ClusterFile,
     pub observed: &'a Observed,
     pub hosts: &'a H,
+    pub skipped: &'a Skipped,
 
     pub options: Options,
     pub move_volumes: bool,
@@ -56,7 +58,10 @@ pub(super) async fn overlap<T>(
 
 impl<H: Hosts> Executor<'_, H> {
     /// Sends the binaries to all hosts that need them, then runs the steps until one fails. Only joins overlap.
-    pub(super) async fn run(&self, steps: &[Step<'_>]) -> Result<()> {
+    ///
+    /// Returns how many steps were attempted. After a worker's failure, the rest need a new plan.
+    pub(super) async fn run(&self, steps: &[Step<'_>]) -> Result<usize> {
+        let skipped_before = self.skipped.count();
         let needs_binaries = |host: &&HostSpec| {
             let mut own = steps.iter().filter(|step| step.host.name == host.name);
             own.any(|step| {
@@ -73,32 +78,61 @@ impl<H: Hosts> Executor<'_, H> {
             })
         };
         let prepare = async |host: &HostSpec| {
-            self.prepare(host, self.observed.member(&host.name).is_none())
-                .await
-                .with_context(|| host.name.clone())
+            let prepared = self.prepare(host, self.observed.member(&host.name).is_none()).await;
+            self.skipped.absorb(host, self.observed, prepared)
         };
         in_parallel(self.file.hosts.iter().filter(needs_binaries).map(prepare)).await?;
 
         let (mut started, mut upgraded) = (0, Vec::new());
         for batch in steps.chunk_by(|a, b| a.change == Change::Join && b.change == Change::Join) {
+            if self.skipped.count() > skipped_before {
+                break;
+            }
+
             let tasks = batch.iter().zip(started + 1..).map(|(step, number)| async move {
                 eprintln!("[{number}/{}] {step}", steps.len());
-                self.step(step, steps).await.with_context(|| step.host.name.clone())
+                let result = self.step(step, steps).await;
+                // The founder's reset must not leave a host of its cluster behind.
+                if step.change == Change::StartOver {
+                    return result.map(Some).with_context(|| step.host.name.clone());
+                }
+                self.skipped.absorb_step(step.host, self.observed, result)
             });
             let Step { host, change, has_store, .. } = &batch[0];
             let upgrades_control_plane = *change == Change::Upgrade && *has_store;
             let control_planes = batch.iter().take_while(|step| step.has_store).count();
+            started += batch.len();
             match overlap(tasks, control_planes).await {
-                Ok(changed) => upgraded.extend((upgrades_control_plane && changed[0]).then_some(*host)),
+                Ok(changed) => {
+                    upgraded.extend((upgrades_control_plane && changed[0] == Some(true)).then_some(*host))
+                }
                 Err(error) if upgrades_control_plane => bail!("{error:#}{}", self.roll_back(&upgraded).await),
-                Err(error) if matches!(change, Change::Upgrade | Change::Converge) && !has_store => {
-                    bail!("{error:#}\nTo go on without {}, leave it out of the file.", host.name)
+                Err(error) if self.has_configured_control_planes(&batch[0]).await => {
+                    eprintln!(
+                        "Warning: {error:#}\nThe control planes have the new configuration, so the run goes on."
+                    );
+                    break;
                 }
                 Err(error) => return Err(error),
             }
-            started += batch.len();
         }
-        Ok(())
+        Ok(started)
+    }
+
+    /// Whether `step` is a rollout that has failed only at workers, each of which the next plan configures over SSH. A
+    /// control plane's failure restores the earlier configuration.
+    async fn has_configured_control_planes(&self, step: &Step<'_>) -> bool {
+        let (Change::Configure(_), Some(before)) = (&step.change, &self.observed.cluster) else {
+            return false;
+        };
+        let wanted = spec::config_before_joins(self.file, self.observed);
+        // A rollout of another pod network also fails if that network does not work.
+        if wanted.changes_backend(&before.record.config) {
+            return false;
+        }
+
+        let after = self.hosts.view(step.leader, false).await;
+        after.is_ok_and(|view| view.error.is_none() && view.record.config == wanted)
     }
 
     async fn prepare(&self, host: &HostSpec, is_new: bool) -> Result<()> {

@@ -3,11 +3,13 @@
 //! The workstation keeps no state. `reconcile` compares the `hosts` with the file in the terms of `commands::model`,
 //! makes a `plan` and shows its `review`. It then locks the hosts with a `session` each and looks again. If the plan
 //! still stands, `execute` sends its steps through `ssh` to the `remote` helper, which checks each `precondition`.
+//! Each call has `limits`, and a worker that fails is `skipped`.
 
 pub mod remote;
 
 mod execute;
 mod hosts;
+mod limits;
 mod phase;
 mod plan;
 mod precondition;
@@ -17,6 +19,7 @@ mod review;
 mod role;
 mod session;
 mod shell;
+mod skipped;
 mod ssh;
 mod step;
 mod storage;
@@ -79,7 +82,7 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
     let sources = Source::read_all(&args.from)?;
     let password =
         args.sudo_password_stdin.then(|| super::prompt::password("sudo password: ")).transpose()?;
-    let ssh = Ssh::new(args.ssh_config.as_deref(), password)?;
+    let ssh = Ssh::new(args.ssh_config.as_deref(), password, args.options.timeout)?;
     eprintln!("Inspecting the hosts");
     let hosts =
         SshHosts::open(&file, &ssh, &sources, args.kubeconfig.as_deref(), args.options.timeout).await?;

@@ -120,6 +120,7 @@ impl Step<'_> {
                 let is_awaited = |host: &&HostSpec| {
                     host.state == State::Present
                         && (!observed.lists(&host.name)
+                            || observed.is_broken(&host.name)
                             || self.has_store && host.has_store() && !observed.has_store(&host.name))
                 };
                 match skipped.find(is_awaited).filter(|_| !is_half_changed(self.host, observed)) {

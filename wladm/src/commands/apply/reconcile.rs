@@ -11,6 +11,7 @@ use super::hosts::Hosts;
 use super::plan::Plan;
 use super::remote::Request;
 use super::review::{self, Review};
+use super::skipped::{self, Skipped};
 use super::step::Step;
 use crate::cluster::record::ClusterRecord;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
@@ -49,7 +50,8 @@ pub(super) async fn run(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) ->
 async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Result<()> {
     let Flags { mode, options, move_volumes, mut new_cluster } = flags;
     let mut last_change = Instant::now();
-    let mut observed = observe(file, hosts).await?;
+    let skipped = &Skipped::default();
+    let mut observed = observe(file, hosts, skipped).await?;
     for name in
         observed.cluster.iter().flat_map(|view| view.nodes.keys()).filter(|name| file.host(name).is_none())
     {
@@ -74,6 +76,7 @@ async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Resul
         let earlier = agreed.take();
         let is_new_plan = has_new_steps && earlier.as_ref() != Some(&review);
 
+        let skipped_before = skipped.count();
         if is_new_plan {
             if earlier.is_some() {
                 println!("The cluster has changed since that plan was made, so none of it was carried out.");
@@ -83,10 +86,12 @@ async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Resul
             }
             review.print();
             plan.held.iter().for_each(|why| suggest!("The rest must wait. {why}"));
-            review::check_values(file, &observed, &plan, hosts).await?;
+            review::check_values(file, &observed, &plan, hosts, skipped).await?;
         }
 
-        if mode == Mode::DryRun {
+        if skipped.count() > skipped_before {
+            // The plan has steps for that worker, so another is made.
+        } else if mode == Mode::DryRun {
             break plan;
         } else if is_new_plan && (mode == Mode::Ask || !is_locked) {
             if mode == Mode::Ask {
@@ -100,9 +105,12 @@ async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Resul
         } else if has_new_steps {
             // The command that this one waited for may have added a store member.
             lock(file, &observed, hosts).await?;
-            Executor { file, observed: &observed, hosts, options, move_volumes }.run(&plan.steps).await?;
-            new_cluster |= plan.steps.iter().any(|step| step.change == Change::StartOver);
-            done.extend(plan.steps.iter().map(key));
+            let executor = Executor { file, observed: &observed, hosts, skipped, options, move_volumes };
+            let attempted = executor.run(&plan.steps).await?;
+            // A worker that has failed since the check for an earlier cluster is no new sign of one.
+            new_cluster |=
+                plan.steps.iter().any(|step| matches!(step.change, Change::StartOver | Change::Init));
+            done.extend(plan.steps[..attempted].iter().map(key));
             last_change = Instant::now();
         } else if differences.iter().any(|one| one.repair == Repair::Wait)
             && last_change.elapsed() < SETTLE_TIMEOUT
@@ -112,7 +120,7 @@ async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Resul
             repair_kubeconfig(file, hosts, &mut observed, &differences).await?;
             break plan;
         }
-        observed = observe(file, hosts).await?;
+        observed = observe(file, hosts, skipped).await?;
     };
     let mut left = compare(Some(file), &observed);
     let has_steps = !plan.steps.is_empty();
@@ -135,9 +143,15 @@ async fn converge(file: &ClusterFile, hosts: &impl Hosts, flags: Flags) -> Resul
     Ok(())
 }
 
-pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts) -> Result<Observed> {
+pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts, skipped: &Skipped) -> Result<Observed> {
     let tasks = file.hosts.iter().filter(|host| host.state != State::Lost).map(|host| async move {
-        let state = hosts.inspect(host).await.with_context(|| format!("cannot inspect {}", host.name))?;
+        let mut state = None;
+        if skipped.state_of(host).is_none() {
+            // No record is known yet. A store member that the file calls a worker then counts as one that is off.
+            let inspected = hosts.inspect(host).await.context("cannot inspect the host");
+            state = skipped.absorb(host, &Observed::default(), inspected)?;
+        }
+        let state = state.or_else(|| skipped.state_of(host)).expect("a host without a state is skipped");
         anyhow::Ok((host.name.clone(), state))
     });
     let mut observed =
@@ -153,15 +167,19 @@ pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts) -> Result<Ob
     } else {
         observed.kubeconfig = hosts.kubeconfig(&ClusterRecord::default()).await;
     }
+
+    skipped::skip_conflicts(file, &mut observed);
     Ok(observed)
 }
 
 /// Locks the present and future store members, which excludes other runs even where no API works. A worker is locked
-/// only for its own steps, since each session is a process on the workstation.
+/// only for its own steps, whatever role it claims, since each session is a process on the workstation.
 async fn lock(file: &ClusterFile, observed: &Observed, hosts: &impl Hosts) -> Result<()> {
     let needs_lock = |host: &&HostSpec| {
         host.state == State::Present && host.has_store() && !observed.is_unreachable(&host.name)
-            || observed.member(&host.name).is_some_and(|member| member.control_plane)
+            || observed.member(&host.name).is_some_and(|member| {
+                member.control_plane && (!member.is_unconfirmed || observed.has_store(&host.name))
+            })
     };
     let mut members = Vec::from_iter(file.hosts.iter().filter(needs_lock));
 
@@ -203,6 +221,11 @@ fn report(left: &[Difference], held: Option<String>) -> Result<()> {
     let (warnings, errors): (Vec<_>, Vec<_>) =
         left.iter().partition(|one| matches!(one.repair, Repair::Manual | Repair::Kubeconfig(_)));
     warnings.iter().for_each(|one| suggest!("Warning: {one}"));
-    ensure!(errors.is_empty(), "the cluster differs from its file:{}{}", bullets(held), bullets(&errors));
+    ensure!(
+        errors.is_empty(),
+        "the cluster differs from its file:{}{}",
+        bullets(held),
+        bullets(errors.into_iter().map(skipped::describe))
+    );
     Ok(())
 }

@@ -10,6 +10,7 @@ use super::execute::in_parallel;
 use super::hosts::Hosts;
 use super::plan::Plan;
 use super::remote::Request;
+use super::skipped::{Skipped, is_worker};
 use super::step::Step;
 use super::values;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
@@ -50,12 +51,14 @@ impl Review {
     }
 }
 
-/// Has each host check the values that are new to it, and prints what it finds.
+/// Has each host check the values that are new to it, and prints what it finds. Any host may object to a
+/// configuration, which all hosts must run. A worker that objects only to its own values is skipped.
 pub(super) async fn check_values(
     file: &ClusterFile,
     observed: &Observed,
     plan: &Plan<'_>,
     hosts: &impl Hosts,
+    skipped: &Skipped,
 ) -> Result<()> {
     let view = observed.cluster.as_ref();
     let nodes = view.iter().flat_map(|view| view.nodes.keys());
@@ -73,6 +76,10 @@ pub(super) async fn check_values(
         _ => false,
     };
 
+    let sets_config = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step.change, Change::Init | Change::Configure(_) | Change::MoveIngress));
     let examine = async |host: &HostSpec| {
         let proposal = Proposal {
             name: host.name.clone(),
@@ -83,9 +90,15 @@ pub(super) async fn check_values(
             running: view.map(|view| view.record.config.clone()),
             hosts: names.iter().copied().cloned().collect(),
         };
-        let findings: Option<Findings> =
-            hosts.call(host, Request::Examine(proposal.into())).await.with_context(|| host.name.clone())?;
-        anyhow::Ok((host.name.clone(), findings.unwrap_or_default()))
+        let findings = async {
+            let findings: Option<Findings> = hosts.call(host, Request::Examine(proposal.into())).await?;
+            let findings = findings.unwrap_or_default();
+            if is_worker(host, observed) && !sets_config {
+                preflight::report(&findings.problems)?;
+            }
+            Ok(findings)
+        };
+        anyhow::Ok((host.name.clone(), skipped.absorb(host, observed, findings.await)?.unwrap_or_default()))
     };
     let concerned =
         reachable(file, observed).filter(|host| plan.steps.iter().any(|step| concerns(step, host)));

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -17,12 +18,14 @@ use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::error::Elapsed;
 
+use super::limits::{Deadline, Limits};
 use super::session::{self, Session};
 use crate::commands::model::file::HostSpec;
 use crate::commands::prompt;
 use crate::node::supervisor::SERVICE_PATH;
 use crate::orders::action;
 use crate::orders::staging::BUFFER_BYTES;
+use crate::progress::Timeout;
 
 /// No prompts, since several connections run at once; and a dead host ends its connection within a minute.
 const OPTIONS: [&str; 4] = ["-T", "-oBatchMode=yes", "-oConnectTimeout=20", "-oServerAliveInterval=15"];
@@ -41,8 +44,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const SKIP_PASSWORD: &str = r#"if read -r line && [ -n "$line" ]; then read -r line || :; fi; unset line"#;
 /// The exit code of ssh for its own errors.
 const SSH_FAILED: i32 = 255;
-/// Limit of each output stream of a remote command.
-const MAX_OUTPUT_BYTES: u64 = 32 << 20;
 
 /// What the logins of a run share.
 pub(super) struct Ssh<'a> {
@@ -52,6 +53,10 @@ pub(super) struct Ssh<'a> {
     closer: Child,
     /// The sudo password to try first. Locked during a trial, so that a wrong one counts against one account only.
     password: Mutex<Option<String>>,
+    /// Whether a worker has rejected a password. The first to do so may lie, so the next host still gets it.
+    has_worker_rejected: AtomicBool,
+    /// For a call that has none of its own.
+    limits: Limits,
 }
 
 /// A login on one host.
@@ -77,7 +82,7 @@ struct Input<'a> {
 }
 
 impl<'a> Ssh<'a> {
-    pub(super) fn new(config: Option<&'a Path>, password: Option<String>) -> Result<Self> {
+    pub(super) fn new(config: Option<&'a Path>, password: Option<String>, timeout: Timeout) -> Result<Self> {
         // TMPDIR may be too long for a socket's path.
         let sockets = tempfile::Builder::new()
             .prefix("wladm-ssh-")
@@ -87,21 +92,31 @@ impl<'a> Ssh<'a> {
         let mut closer = std::process::Command::new("sh");
         closer.args(["-c", CLOSE]).arg(&sockets).process_group(0);
         let closer = closer.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { config, sockets, closer, password: Mutex::new(password) })
+        Ok(Self {
+            config,
+            sockets,
+            closer,
+            password: Mutex::new(password),
+            has_worker_rejected: AtomicBool::new(false),
+            limits: Limits::of_query(timeout),
+        })
     }
 
     /// Connects to `host`, and asks for a password if its sudo needs one.
     pub(super) async fn log_in(&'a self, host: &'a HostSpec) -> Result<Shell<'a>> {
         let mut shell = Shell { ssh: self, host, password: None, session: Mutex::new(()) };
-        if shell.exchange(TRY_SUDO, Input::default()).await? != "password" {
+        if shell.exchange(self.limits, TRY_SUDO, Input::default()).await? != "password" {
             return Ok(shell);
         }
         let mut known = self.password.lock().await;
-        let is_accepted = match known.take() {
+        let is_accepted = match known.clone() {
             Some(password) => shell.try_password(password).await?,
             None => false,
         };
         if !is_accepted {
+            if host.has_store() || self.has_worker_rejected.swap(true, Ordering::Relaxed) {
+                *known = None;
+            }
             ensure!(
                 stdin().is_terminal(),
                 "sudo needs a valid password: run wladm in a terminal, or give it with --sudo-password-stdin"
@@ -124,14 +139,26 @@ impl Drop for Ssh<'_> {
 impl Shell<'_> {
     /// Runs `script` with `text` and then `files` as its input, and returns the last line of its output.
     pub(super) async fn run(&self, script: &str, text: &str, files: &[PathBuf]) -> Result<String> {
+        self.run_within(self.ssh.limits, script, text, files).await
+    }
+
+    /// As [`Self::run`], with other limits than a query's.
+    pub(super) async fn run_within(
+        &self,
+        limits: Limits,
+        script: &str,
+        text: &str,
+        files: &[PathBuf],
+    ) -> Result<String> {
         let password = self.password.as_deref();
-        self.exchange(&as_root(script, password.is_some()), Input { password, text, files }).await
+        self.exchange(limits, &as_root(script, password.is_some()), Input { password, text, files }).await
     }
 
     /// Sends nothing but the password, since sudo would take further lines for further attempts.
     async fn try_password(&mut self, password: String) -> Result<bool> {
         let text = &format!("{password}\n");
-        let result = self.exchange(&as_root("", true), Input { text, ..Input::default() }).await;
+        let result =
+            self.exchange(self.ssh.limits, &as_root("", true), Input { text, ..Input::default() }).await;
         self.password = Some(password);
         match result {
             Err(error) if error.is::<Unreachable>() => Err(error),
@@ -143,18 +170,22 @@ impl Shell<'_> {
     pub(super) async fn hold(&self, script: &str, text: &str) -> Result<Session> {
         let password = self.password.as_deref();
         let (child, mut stdin, stdout, stderr) = self.spawn(&as_root(script, password.is_some()))?;
-        let mut stdout = BufReader::new(stdout.take(MAX_OUTPUT_BYTES));
+        let Limits { time, output_bytes } = self.ssh.limits;
+        let mut stdout = BufReader::new(stdout.take(output_bytes));
         let prefix = format!("  {}: ", self.host.name);
-        let error = tokio::spawn(async move { action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix).await });
+        let error = tokio::spawn(async move { action::relay(stderr.take(output_bytes), &prefix).await });
 
-        authenticate(password, &mut stdin, &mut stdout).await?;
-        stdin.write_all(text.as_bytes()).await?;
-        if skip_to(session::LOCKED, &mut stdout).await.is_ok() {
-            return Ok(Session::keep(child, stdin));
-        }
+        let lock = async move {
+            authenticate(password, &mut stdin, &mut stdout).await?;
+            stdin.write_all(text.as_bytes()).await?;
+            if skip_to(session::LOCKED, &mut stdout).await.is_ok() {
+                return Ok(Session::keep(child, stdin));
+            }
 
-        drop((stdin, stdout));
-        bail!(error.await?.unwrap_or_else(|| Unreachable(self.host.destination()).to_string()))
+            drop((stdin, stdout));
+            bail!(error.await?.unwrap_or_else(|| Unreachable(self.host.destination()).to_string()))
+        };
+        Deadline::after(time).run(lock).await
     }
 
     fn spawn(&self, line: &str) -> Result<(tokio::process::Child, ChildStdin, ChildStdout, ChildStderr)> {
@@ -178,16 +209,25 @@ impl Shell<'_> {
         Ok((child, stdin, stdout, stderr))
     }
 
-    async fn exchange(&self, line: &str, input: Input<'_>) -> Result<String> {
+    async fn exchange(&self, limits: Limits, line: &str, input: Input<'_>) -> Result<String> {
         let _session = self.session.lock().await;
         let (mut child, stdin, stdout, stderr) = self.spawn(line)?;
 
         let prefix = format!("  {}: ", self.host.name);
-        let (output, error) = tokio::join!(
-            input.transfer(stdin, stdout),
-            action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix)
-        );
-        match (child.wait().await?, error) {
+        let deadline = Deadline::after(limits.time);
+        let call = async {
+            let (output, error) = tokio::join!(
+                input.transfer(stdin, stdout, limits.output_bytes, &deadline),
+                action::relay(stderr.take(limits.output_bytes), &prefix)
+            );
+            if output.as_ref().is_ok_and(|output| output.len() as u64 == limits.output_bytes) {
+                bail!("the host has printed more than {} MiB", limits.output_bytes >> 20);
+            }
+            Ok((child.wait().await?, output, error))
+        };
+
+        let (status, output, error) = deadline.run(call).await?;
+        match (status, error) {
             (status, _) if status.success() => {}
             (_, Some(error)) => bail!(error),
             (status, None) if status.code() == Some(SSH_FAILED) => {
@@ -210,24 +250,46 @@ impl Input<'_> {
         self,
         mut stdin: impl AsyncWrite + Unpin,
         stdout: impl AsyncRead + Unpin,
+        max_bytes: u64,
+        deadline: &Deadline,
     ) -> Result<Vec<u8>> {
-        let mut stdout = BufReader::new(stdout.take(MAX_OUTPUT_BYTES));
-        authenticate(self.password, &mut stdin, &mut stdout).await?;
+        let mut stdout = BufReader::new(stdout);
+        authenticate(self.password, &mut stdin, &mut (&mut stdout).take(max_bytes)).await?;
 
         let send = async move {
             stdin.write_all(self.text.as_bytes()).await?;
             for path in self.files {
-                let mut file = BufReader::with_capacity(BUFFER_BYTES, tokio::fs::File::open(path).await?);
-                tokio::io::copy_buf(&mut file, &mut stdin).await?;
+                upload(tokio::fs::File::open(path).await?, &mut stdin, deadline).await?;
             }
             Ok(())
         };
         let receive = async move {
             let mut output = Vec::new();
-            stdout.read_to_end(&mut output).await.map(|_| output)
+            stdout.take(max_bytes).read_to_end(&mut output).await.map(|_| output)
         };
         let (sent, output) = tokio::join!(send, receive);
         Ok(sent.and(output)?)
+    }
+}
+
+async fn upload(
+    file: impl AsyncRead + Unpin,
+    stdin: &mut (impl AsyncWrite + Unpin),
+    deadline: &Deadline,
+) -> std::io::Result<()> {
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+    loop {
+        let buffer = file.fill_buf().await?;
+        if buffer.is_empty() {
+            return Ok(());
+        }
+
+        let sent = stdin.write(buffer).await?;
+        if sent == 0 {
+            return Err(std::io::ErrorKind::WriteZero.into());
+        }
+        file.consume(sent);
+        deadline.record_upload(sent);
     }
 }
 
@@ -290,6 +352,7 @@ mod tests {
     use super::*;
 
     const PASSWORD: &str = r"pass word\";
+    const LIMIT: Duration = Duration::from_mins(8);
 
     /// Runs `cat` through a sudo that first runs the shell commands `authenticate`.
     async fn cat_through_sudo(authenticate: &str, password: Option<&str>) -> Result<Vec<u8>> {
@@ -305,7 +368,9 @@ mod tests {
         command.args(["-c", &line, "sh", &sudo]).current_dir(&directory).kill_on_drop(true);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let input = Input { password, text: "request\n", files: &files };
-        input.transfer(child.stdin.take().unwrap(), child.stdout.take().unwrap()).await
+        input
+            .transfer(child.stdin.take().unwrap(), child.stdout.take().unwrap(), 100, &Deadline::after(LIMIT))
+            .await
     }
 
     #[tokio::test]
@@ -337,8 +402,59 @@ mod tests {
         let mut sent = Vec::new();
         let input = Input { password: Some("wrong"), text: "request\n", files: &[] };
 
-        assert!(input.transfer(&mut sent, stdout).await.unwrap_err().is::<Elapsed>());
+        assert!(
+            input
+                .transfer(&mut sent, stdout, 100, &Deadline::after(LIMIT))
+                .await
+                .unwrap_err()
+                .is::<Elapsed>()
+        );
         assert_eq!(sent, b"wrong\n");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dripping_output_extends_no_deadline_and_endless_output_is_cut() {
+        let (stdout, mut host) = tokio::io::duplex(1);
+        tokio::spawn(async move {
+            while host.write_u8(b'\n').await.is_ok() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+        let started = tokio::time::Instant::now();
+        let deadline = Deadline::after(LIMIT);
+        deadline
+            .run(Input::default().transfer(tokio::io::sink(), stdout, 1 << 20, &deadline))
+            .await
+            .unwrap_err();
+        assert_eq!(started.elapsed(), LIMIT);
+
+        let output = Input::default().transfer(tokio::io::sink(), tokio::io::repeat(0), 100, &deadline).await;
+        assert_eq!(output.unwrap().len(), 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_lasts_as_long_as_it_makes_real_progress() {
+        const FILE_BYTES: u64 = 32 << 20;
+        for (burst_bytes, bytes_per_second, completes) in
+            [(0, 16 << 10, true), (0, 1, false), (30 << 20, 1, false)]
+        {
+            let (mut stdin, mut host) = tokio::io::duplex(16 << 10);
+            tokio::spawn(async move {
+                let mut bytes = burst_bytes;
+                while tokio::io::copy(&mut (&mut host).take(bytes), &mut tokio::io::sink()).await.unwrap()
+                    == bytes
+                {
+                    bytes = bytes_per_second;
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            });
+
+            let started = tokio::time::Instant::now();
+            let deadline = Deadline::after(LIMIT);
+            let file = tokio::io::repeat(0).take(FILE_BYTES);
+            let result = deadline.run(async { Ok(upload(file, &mut stdin, &deadline).await?) }).await;
+            assert_eq!([result.is_ok(), started.elapsed() > LIMIT * 2], [completes; 2], "{bytes_per_second}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::execute::in_parallel;
 use super::hosts::Hosts;
+use super::limits::Limits;
 use super::precondition::Installation;
 use super::released;
 use super::remote::{Envelope, FORMAT, Request};
@@ -32,6 +33,8 @@ pub(super) struct SshHosts<'a> {
     connections: BTreeMap<String, Connection<'a>>,
     /// Why each host was not reached. It stays skipped for the whole run.
     unreachable: BTreeMap<String, String>,
+    /// Why each other host has no connection. That is the error of its inspection.
+    failed: BTreeMap<String, String>,
     kubeconfig: Option<&'a Path>,
     timeout: Timeout,
     run: Mutex<RunState>,
@@ -50,8 +53,15 @@ struct RunState {
 /// The output of probe.sh.
 struct Probe {
     architecture: String,
-    identity: String,
+    machine: Identity,
     helpers: Vec<String>,
+}
+
+/// What tells a machine from all others, by its own word.
+#[derive(PartialEq)]
+struct Identity {
+    digest: String,
+    is_empty: bool,
 }
 
 /// A host that has the helper.
@@ -62,7 +72,7 @@ struct Connection<'a> {
     helper: String,
     /// The helper's version.
     release: Vec<u64>,
-    identity: String,
+    machine: Identity,
 }
 
 impl<'a> SshHosts<'a> {
@@ -74,17 +84,14 @@ impl<'a> SshHosts<'a> {
         kubeconfig: Option<&'a Path>,
         timeout: Timeout,
     ) -> Result<Self> {
-        let tasks = file.hosts.iter().filter(|host| host.state != State::Lost).map(|host| async move {
-            match Connection::open(host, ssh, sources).await {
-                Err(error) if !error.is::<Unreachable>() => {
-                    Err(error.context(format!("cannot inspect {}", host.name)))
-                }
-                opened => Ok((host.name.clone(), opened)),
-            }
-        });
+        let tasks =
+            file.hosts.iter().filter(|host| host.state != State::Lost).map(|host| async move {
+                Ok((host.name.clone(), Connection::open(host, ssh, sources).await))
+            });
         let mut hosts = Self {
             connections: BTreeMap::new(),
             unreachable: BTreeMap::new(),
+            failed: BTreeMap::new(),
             kubeconfig,
             timeout,
             run: Mutex::default(),
@@ -92,16 +99,17 @@ impl<'a> SshHosts<'a> {
         for (name, opened) in in_parallel(tasks).await? {
             match opened {
                 Ok(connection) => hosts.connections.extend(connection.map(|one| (name, one))),
-                Err(error) => hosts.unreachable.extend([(name, error.to_string())]),
+                Err(error) if error.is::<Unreachable>() => {
+                    hosts.unreachable.extend([(name, error.to_string())])
+                }
+                Err(error) => hosts.failed.extend([(name, format!("{error:#}"))]),
             }
         }
 
-        let mut machines = BTreeMap::new();
-        for (name, connection) in &hosts.connections {
-            if let Some(other) = machines.insert(&connection.identity, name) {
-                bail!("{other} and {name} lead to the same machine: correct their `ssh` in the file");
-            }
-        }
+        let machines =
+            Vec::from_iter(hosts.connections.values().map(|host| (host.shell.host, &host.machine)));
+        hosts.failed.extend(duplicates(&machines));
+        hosts.connections.retain(|name, _| !hosts.failed.contains_key(name));
         if hosts.connections.values().any(|connection| connection.predates(FIRST_GUARDED)) {
             eprintln!(
                 "Warning: the binaries of --from neither lock the hosts nor check the file's values on them."
@@ -134,12 +142,14 @@ impl<'a> SshHosts<'a> {
         }
 
         let reinstalls = matches!(request, Request::Install { .. } | Request::TakeRole { .. });
+        let limits = Limits::of(&request, host, self.timeout);
         let request = self.encode(host, request)?;
         if reinstalls {
             self.run().inspected.remove(&host.name);
         }
 
-        let response = match connection.shell.run(&connection.script(), &request, files).await {
+        let response = match connection.shell.run_within(limits, &connection.script(), &request, files).await
+        {
             Err(error) if error.is::<Unreachable>() => {
                 bail!("the SSH connection was lost, and the step may still be running: run the command again")
             }
@@ -151,6 +161,9 @@ impl<'a> SshHosts<'a> {
 
 impl Hosts for SshHosts<'_> {
     async fn inspect(&self, host: &HostSpec) -> Result<HostState> {
+        if let Some(error) = self.failed.get(&host.name) {
+            bail!("{error}");
+        }
         let Some(connection) = self.connections.get(&host.name) else {
             return Ok(self
                 .unreachable
@@ -258,7 +271,7 @@ impl<'a> Connection<'a> {
     /// Uploads the helper unless the host has it. Returns `None` for an empty host that is to stay so.
     async fn open(host: &'a HostSpec, ssh: &'a Ssh<'a>, sources: &'a [Source]) -> Result<Option<Self>> {
         let shell = ssh.log_in(host).await?;
-        let Some(Probe { architecture, identity, helpers }) = probe(&shell).await? else { return Ok(None) };
+        let Some(Probe { architecture, machine, helpers }) = probe(&shell).await? else { return Ok(None) };
         let source = sources.iter().find(|one| one.manifest.architecture == architecture);
         let source =
             source.with_context(|| staging::no_binaries(&architecture.escape_debug().to_string()))?;
@@ -271,7 +284,7 @@ impl<'a> Connection<'a> {
         // upload.sh deletes a helper that no run has begun to use for a day.
         let script = command!("touch -c -- {} || : && echo && exec {} --version", helper, helper);
         let version = shell.run(&script, "", &[]).await?;
-        Ok(Some(Self { shell, source, helper, release: release::version(&version), identity }))
+        Ok(Some(Self { shell, source, helper, release: release::version(&version), machine }))
     }
 
     fn predates(&self, release: &str) -> bool {
@@ -293,6 +306,24 @@ impl<'a> Connection<'a> {
     }
 }
 
+/// The hosts that must not be used because another is the same machine, each with the error.
+///
+/// A worker can copy an installed host's identity, since a Node has its boot ID. So its claim excludes no such host.
+/// Two installed workers need no check here: their inspections show which node the machine is.
+fn duplicates(machines: &[(&HostSpec, &Identity)]) -> Vec<(String, String)> {
+    let duplicate = |(host, identity): &(&HostSpec, &Identity)| {
+        let (other, _) = machines.iter().find(|(other, other_identity)| {
+            other.name != host.name && other_identity == identity && (identity.is_empty || other.has_store())
+        })?;
+        let error = format!(
+            "{} and {} lead to the same machine: correct their `ssh` in the file",
+            other.name, host.name
+        );
+        Some((host.name.clone(), error))
+    };
+    machines.iter().filter_map(duplicate).collect()
+}
+
 /// Returns the helper's path.
 async fn upload_helper(shell: &Shell<'_>, source: &Source) -> Result<String> {
     let sha256 = &source.manifest.binaries[WLADM].sha256;
@@ -310,11 +341,42 @@ async fn probe(shell: &Shell<'_>) -> Result<Option<Probe>> {
     };
     Ok((shell.host.state != State::Absent || state != "empty").then(|| Probe {
         architecture: architecture.clone(),
-        identity: identity.clone(),
+        machine: Identity { digest: identity.clone(), is_empty: state == "empty" },
         helpers: helpers.to_vec(),
     }))
 }
 
 fn directories() -> process::terminal::Argument {
     process::terminal::words(release::staging_directories().map(|path| path.display().to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::parse;
+    use super::*;
+
+    #[test]
+    fn a_worker_that_copies_an_identity_excludes_no_installed_host() {
+        let hosts =
+            "{name: c1, role: control-plane}, {name: c2, role: control-plane}, {name: w1}, {name: w2}";
+        let file = parse(hosts, "").unwrap();
+        // A character for each host's identity.
+        for (digests, is_empty, expected) in [
+            ("abcd", true, ""),
+            ("abad", false, "w1"),
+            ("abcc", false, ""),
+            ("aacd", false, "c1 c2"),
+            ("abad", true, "c1 w1"),
+            ("abcc", true, "w1 w2"),
+        ] {
+            let identities =
+                Vec::from_iter(digests.chars().map(|digest| Identity { digest: digest.into(), is_empty }));
+            let found = duplicates(&Vec::from_iter(file.hosts.iter().zip(&identities)));
+            assert_eq!(
+                Vec::from_iter(found.into_iter().map(|(name, _)| name)).join(" "),
+                expected,
+                "{digests}"
+            );
+        }
+    }
 }

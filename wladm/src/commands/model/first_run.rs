@@ -10,12 +10,13 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
 use k8s_openapi::api::networking::v1::Ingress;
+use process::terminal::escape_line;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::file::{ClusterFile, HostSpec, State};
 use super::kubeconfig::UserKubeconfig;
-use super::observed::{Member, Observed};
+use super::observed::{HostState, Member, Observed};
 use super::{Change, Difference, spec};
 use crate::config::{ClusterConfig, Component};
 use crate::files;
@@ -102,8 +103,9 @@ fn is_system(namespace: &str) -> bool {
 
 /// The hosts that may be part of a cluster that the run cannot see.
 pub(crate) fn doubts(file: &ClusterFile, observed: &Observed) -> Vec<String> {
-    let doubt = |host: &HostSpec| match host.state {
-        State::Lost => Some(format!("the file lists {} as lost", host.name)),
+    let doubt = |host: &HostSpec| match (host.state, observed.hosts.get(&host.name)) {
+        (_, Some(HostState::Skipped(failure))) => Some(escape_line(&failure.cause)),
+        (State::Lost, _) => Some(format!("the file lists {} as lost", host.name)),
         _ => observed.is_unreachable(&host.name).then(|| format!("{} cannot be inspected", host.name)),
     };
     file.hosts.iter().filter_map(doubt).collect()

@@ -18,7 +18,10 @@ pub(super) fn conflicts(file: Option<&ClusterFile>, observed: &Observed) -> Vec<
     let (absent, members): (Vec<_>, Vec<_>) = observed
         .hosts
         .keys()
-        .filter_map(|name| observed.member(name))
+        // A worker does not speak under another host's name.
+        .filter_map(|name| {
+            observed.member(name).filter(|member| !member.is_unconfirmed || member.name == *name)
+        })
         .partition(|member| is_absent(&member.name));
     let observer = observed.cluster.as_ref().and_then(|view| observed.member(&view.observer));
     let leader = observer.filter(|member| member.fence.is_none());
@@ -55,9 +58,13 @@ pub(super) fn conflicts(file: Option<&ClusterFile>, observed: &Observed) -> Vec<
         // The plan resets an absent host, and a fenced one may have stopped since the leader saw it.
         let stopping =
             Vec::from_iter(absent.iter().chain(members.iter().filter(|member| member.fence.is_some())));
+        // A worker could otherwise hide a side by claiming its addresses.
+        let is_machine = |member: &Member, machine: &Machine| {
+            member.addresses.contains(&machine.address)
+                && (!member.is_unconfirmed || member.name == machine.name)
+        };
         for side in &mut sides {
-            side.members
-                .retain(|machine| stopping.iter().all(|member| !member.addresses.contains(&machine.address)));
+            side.members.retain(|machine| stopping.iter().all(|member| !is_machine(member, machine)));
         }
         sides.retain(|side| !side.members.is_empty());
         found.extend(split(sides));

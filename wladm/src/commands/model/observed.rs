@@ -43,6 +43,8 @@ pub(crate) struct Observed {
 pub(crate) enum HostState {
     /// Says why.
     Unreachable(String),
+    /// A worker that has failed in this run of `wladm apply`, or contradicts the file. It counts as unreachable.
+    Skipped(Failure),
     /// In no cluster.
     Empty,
     Member(Box<Member>),
@@ -195,7 +197,13 @@ impl Observed {
     }
 
     pub(crate) fn is_unreachable(&self, name: &str) -> bool {
-        matches!(self.hosts.get(name), Some(HostState::Unreachable(_)))
+        matches!(self.hosts.get(name), Some(HostState::Unreachable(_) | HostState::Skipped(_)))
+    }
+
+    /// Whether the host is skipped for a fault, and its Node is not Ready either, as after a failed join.
+    pub(crate) fn is_broken(&self, name: &str) -> bool {
+        let node = self.cluster.as_ref().and_then(|view| view.nodes.get(name));
+        matches!(self.hosts.get(name), Some(HostState::Skipped(_))) && node.is_none_or(|node| !node.is_ready)
     }
 
     /// Whether `host` is to be removed, if only to return as a witness or a node.

@@ -12,6 +12,8 @@ use super::{Change, Difference, Repair};
 use crate::config::ClusterConfig;
 use crate::text::comma_separated;
 
+/// The reason for a host that trusts none of the leader's CAs.
+pub(crate) const OTHER_CLUSTER: &str = "OtherCluster";
 const ONCE_ABSENT: &str = "run `wladm apply` once with `state: absent` for it";
 const ONCE_LOST: &str = "run `wladm apply` once with `state: lost` for it";
 
@@ -129,6 +131,7 @@ fn obstacle(host: &HostSpec, leader: Option<&HostSpec>, observed: &Observed) -> 
     let member = match observed.hosts.get(&host.name)? {
         HostState::Empty => return None,
         HostState::Member(member) => member,
+        HostState::Skipped(failure) => return Some(Difference::from(failure.clone()).with(Repair::Skip)),
         HostState::Unreachable(why) => {
             let cause = format!("cannot inspect {}, so it is skipped: {why}", host.name);
             let remedy = "once the host is up and ssh logs in without a question, run `wladm apply`";
@@ -152,7 +155,7 @@ fn obstacle(host: &HostSpec, leader: Option<&HostSpec>, observed: &Observed) -> 
     {
         let cause = format!("{} and {} are in different clusters", host.name, other.name);
         return Some(conflict(
-            "OtherCluster",
+            OTHER_CLUSTER,
             cause,
             "correct their addresses in the file, or run `wladm reset` on the host of a cluster that is gone",
         ));

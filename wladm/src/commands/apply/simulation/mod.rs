@@ -17,6 +17,7 @@ use serde_json::json;
 
 use self::world::World;
 use super::reconcile::{self, Flags, Mode};
+use super::skipped::Skipped;
 use super::tests::parse;
 use crate::commands::model::file::{ClusterFile, HostSpec, Role, State};
 use crate::commands::model::{Repair, compare};
@@ -162,7 +163,7 @@ impl Operator {
     /// Follows one remedy after another, by its text, until `apply` succeeds.
     async fn repair(&mut self) {
         for _ in 0..MAX_REMEDIES {
-            let observed = reconcile::observe(&self.file, &self.world).await.unwrap();
+            let observed = reconcile::observe(&self.file, &self.world, &Skipped::default()).await.unwrap();
             let mut differences = compare(Some(&self.file), &observed);
             self.seen.extend(differences.iter().map(|one| one.failure.reason.clone()));
             // A conflict is all that `apply` prints.
@@ -326,4 +327,44 @@ async fn fenced_members_join_again_wherever_a_run_is_killed() {
             assert!(operator.apply(usize::MAX).await, "{fenced:?} {fuel}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_goes_on_after_one_failing_worker_and_ends_at_the_second() {
+    for (broken, last_release) in [(&["h2"][..], 1), (&["h2", "h3"], 0)] {
+        let mut operator = running(&format!("{H1}, {{name: h2}}, {{name: h3}}, {{name: h4}}")).await;
+        let world = operator.world.get_mut();
+        world.release = 1;
+        world.broken = broken.iter().map(|name| (*name).to_owned()).collect();
+
+        let error = operator.run(Mode::Yes).await.unwrap_err().to_string();
+        assert!(error.contains(broken[broken.len() - 1]) && error.contains("a broken disk"), "{error}");
+        assert_eq!(operator.world.get_mut().installed["h4"].release, last_release);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_host_is_drained_after_its_replacement_has_failed_to_join() {
+    let mut operator = running(&format!("{H1}, {{name: h2}}, {{name: h3}}")).await;
+    let world = operator.world.get_mut();
+    world.own("h3").is_finished = false;
+    world.own("h3").is_stopped = true;
+    world.broken.insert("h3".to_owned());
+    operator.entry("h2").state = State::Absent;
+
+    let error = operator.run(Mode::Yes).await.unwrap_err().to_string();
+    assert!(error.contains("h3 must join first"), "{error}");
+    assert!(operator.world.get_mut().nodes.contains_key("h2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_run_with_a_failing_worker_still_starts_over() {
+    let mut operator =
+        Operator { file: parse(&format!("{H1}, {{name: h2}}"), "").unwrap(), ..Operator::new(0) };
+    operator.world.get_mut().broken.insert("h2".to_owned());
+    assert!(!operator.apply(usize::MAX).await);
+
+    operator.world.get_mut().broken.clear();
+    "other.example".clone_into(&mut operator.file.config.cluster_domain);
+    assert!(operator.apply(usize::MAX).await);
 }

@@ -68,6 +68,8 @@ pub(super) struct World {
     pub meanwhile: Option<Box<World>>,
     /// Whether the user refuses further plans.
     pub declines: bool,
+    /// The hosts on which every installation and upgrade fails.
+    pub broken: BTreeSet<String>,
 }
 
 fn machine(name: &str) -> Machine {
@@ -278,6 +280,8 @@ impl World {
             "{name} is used while it is fenced"
         );
         self.tick()?;
+        let installs = matches!(request, Request::Install { .. } | Request::Perform(Action::Upgrade { .. }));
+        ensure!(!(installs && self.broken.contains(name)), "a broken disk");
         match request {
             Request::InstallPackages => {}
             Request::Start => {
