@@ -21,8 +21,8 @@ fn a_worker_neither_orders_nor_stalls_an_upgrade() -> Result<()> {
         ("three hosts from file to Ready", |site| site.apply("--yes").map(drop)),
         ("a worker gives no orders", worker_gives_no_orders),
         ("bad settings are taken back", bad_settings),
-        ("a configuration stops at a failing worker", misconfigured_worker),
-        ("an upgrade stops at a failing worker", failing_worker),
+        ("a configuration stops at the second failing worker", misconfigured_worker),
+        ("an upgrade reverts a failing worker", failing_worker),
         ("a killed upgrade goes on, past a dead worker", dead_worker),
         ("a removed worker has no valid client certificate", removed_worker),
     ])

@@ -140,7 +140,7 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, time
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
     // No host could test the new pod network on its own turn.
     let is_complete = summary.failure.is_none() && summary.skipped.is_empty() && args.skip.is_empty();
-    let mut has_failed = summary.has_begun && summary.failure.is_some();
+    let mut has_failed = summary.has_begun && summary.failure.is_some() || summary.has_failed_worker;
     if is_complete
         && journal.to.changes_backend(&journal.from)
         && let Err(error) =

@@ -27,7 +27,9 @@ pub(super) struct Summary {
     pub changed: Vec<Target>,
     /// The host at which it stopped, and why.
     pub failure: Option<(Target, String)>,
-    /// The workers that could not be prepared.
+    /// Whether the change failed on a worker, and the rollout went on.
+    pub has_failed_worker: bool,
+    /// The workers that could not be prepared or changed.
     pub skipped: Vec<String>,
     pub undone: Vec<String>,
     /// A line for each host that was skipped or not rolled back, and for what else stays changed.
@@ -37,7 +39,8 @@ pub(super) struct Summary {
 /// Changes `targets` in their order, once all control planes are prepared. `send` returns whether the host changed.
 ///
 /// A worker that cannot be prepared is skipped, unless a control plane comes after it, as in a rollback: that
-/// would leave the worker newer.
+/// would leave the worker newer. So is the first worker whose change fails, since its report may be false. A second
+/// one stops the rollout: that change may fail everywhere.
 pub(super) async fn run(
     targets: &[Target],
     mut send: impl AsyncFnMut(&Target, Phase) -> Result<bool>,
@@ -61,6 +64,11 @@ pub(super) async fn run(
         }
         match send(target, Phase::Change).await {
             Ok(has_changed) => summary.changed.extend(has_changed.then(|| target.clone())),
+            Err(error) if index >= required && !summary.has_failed_worker => {
+                summary.has_failed_worker = true;
+                summary.problems.push(format!("{} failed: {error:#}", target.name));
+                summary.skipped.push(target.name.clone());
+            }
             Err(error) => {
                 summary.failure = Some((target.clone(), format!("{error:#}")));
                 break;
@@ -110,14 +118,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failure_stops_the_rollout_and_a_silent_worker_does_not() {
+    async fn a_failure_stops_the_rollout_unless_it_is_a_single_workers() {
         // `?` prepares a host and `!` changes it.
         for (hosts, failing, expected) in [
             ("c1 c2 w1 w2", "", "c1? c2? c1! c2! w1? w1! w2? w2!"),
             ("c1 c2 w1 w2", "c2?", "c1? c2?"),
             ("c1 c2 w1 w2", "c1!", "c1? c2? c1!"),
             ("c1 c2 w1 w2", "w1?", "c1? c2? c1! c2! w1? w2? w2!"),
-            ("c1 c2 w1 w2", "w1!", "c1? c2? c1! c2! w1? w1!"),
+            ("c1 c2 w1 w2", "w1!", "c1? c2? c1! c2! w1? w1! w2? w2!"),
+            ("c1 w1 w2 w3", "w1! w2!", "c1? c1! w1? w1! w2? w2!"),
+            ("w1 w2 c1", "w1!", "w1? w2? c1? w1!"),
             ("w2 w1 c1", "w1?", "w2? w1?"),
         ] {
             let target = |name: &str| Target { name: name.to_owned(), control_plane: name.starts_with('c') };
@@ -125,7 +135,7 @@ mod tests {
             let send = async |target: &Target, phase| {
                 let order = format!("{}{}", target.name, if phase == Phase::Prepare { '?' } else { '!' });
                 sent.push(order.clone());
-                if order == failing { bail!("broken") } else { Ok(true) }
+                if failing.contains(&order) { bail!("broken") } else { Ok(true) }
             };
             let summary = run(&Vec::from_iter(hosts.split(' ').map(target)), send).await;
             assert_eq!(sent.join(" "), expected);
@@ -133,7 +143,7 @@ mod tests {
             assert_eq!(summary.message("upgraded").is_ok(), failing.is_empty());
             assert_eq!(summary.rollback_cause().is_some(), failing == "c1!");
             let names_remedy =
-                summary.message("upgraded").is_err_and(|error| error.to_string().contains("--skip w1."));
+                summary.message("upgraded").is_err_and(|error| error.to_string().contains("--skip w1"));
             assert_eq!(names_remedy, failing.starts_with('w'));
         }
     }
