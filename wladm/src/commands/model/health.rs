@@ -9,7 +9,7 @@ use super::{Change, Difference, Repair, Severity, certificates, quorum};
 use crate::cluster::CONTROL_PLANE_LABEL;
 use crate::config::Component;
 use crate::health::host_report::HostReport;
-use crate::health::{Check, Outcome};
+use crate::health::{Check, Failure, Outcome};
 use crate::node::address::RECONNECT_HINT;
 use crate::node::ingress;
 use crate::node::members::StrayMember;
@@ -95,7 +95,8 @@ fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
         let cause = "a change of the data directory or snapshotter is unfinished";
         return vec![Difference::fault("StorageChanging", cause, super::difference::APPLY).with(repair)];
     }
-    let mut found = Vec::from_iter(member.failures.iter().cloned().map(Difference::from));
+    let relay = |failure: &Failure| relayed(failure, &member.name, view);
+    let mut found = Vec::from_iter(member.failures.iter().map(relay));
     if member.is_unfinished {
         let remedy = "repeat the `wladm apply`, `wladm init` or `wladm join` that began it";
         found.push(Difference::drift("Unfinished", "the installation is unfinished", remedy));
@@ -129,7 +130,7 @@ fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
     // The cluster's view has the store's problems too, with their details.
     let failed = member.checks.values().filter_map(Outcome::failure);
     let failed = failed.filter(|one| !view.store.iter().any(|known| known.cause.starts_with(&one.cause)));
-    found.extend(failed.cloned().map(Difference::from));
+    found.extend(failed.map(relay));
     let remedy = "correct that file, and check it with `wladm addons status`";
     found.extend(
         member.addons.problems.iter().map(|problem| Difference::fault("AddonFailed", problem, remedy)),
@@ -142,6 +143,15 @@ fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
         ));
     }
     found
+}
+
+/// A failure in the words of the host `name`. Another worker's may blame any host, and suggest any command.
+fn relayed(failure: &Failure, name: &str, view: &ClusterView) -> Difference {
+    let mut failure = failure.clone();
+    if name != view.observer && !view.has_store(name) {
+        failure.remedy += &format!(" (unverified: this is the report of the worker {name})");
+    }
+    failure.into()
 }
 
 fn service_down(member: &Member, service: &ServiceView, view: &ClusterView) -> Difference {
@@ -347,7 +357,7 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
         let is_explained = || view.nodes.values().any(|other| other.missed_by.iter().any(|one| one == name));
         let failing =
             node.failing.iter().filter(|(check, _)| **check != Check::PodNetwork || !is_explained());
-        found.extend(failing.map(|(_, failure)| Difference::from(failure.clone())));
+        found.extend(failing.map(|(_, failure)| relayed(failure, name, view)));
     }
     if let Some(why) = &node.sandbox_error {
         found.push(Difference::fault(

@@ -285,3 +285,45 @@ fn only_a_generated_kubeconfig_is_replaced_and_a_chosen_server_stays() {
         assert_eq!(kubeconfig::difference(None, &observed).map(|one| one.repair), expected, "{observed:?}");
     }
 }
+
+#[test]
+fn a_worker_hides_no_split_by_claiming_a_fenced_members_address() {
+    let side = |number: u8| Side {
+        history: number.into(),
+        members: vec![Machine {
+            name: format!("cp{number}"),
+            address: [192, 0, 2, number].into(),
+            control_plane: true,
+        }],
+        restored: None,
+        fresh_start: None,
+    };
+    let view = ClusterView { histories: vec![side(1), side(2)], ..seen_from_cp1(&[]) };
+
+    for claimed_name in ["w1", "cp2"] {
+        let leader = Member { name: "cp1".to_owned(), history: Some(1), ..Member::default() };
+        let liar = Member {
+            name: claimed_name.to_owned(),
+            addresses: vec![[192, 0, 2, 2].into()],
+            fence: Some(Fence::default()),
+            is_unconfirmed: true,
+            ..Member::default()
+        };
+        let hosts = [("cp1", leader), ("w1", liar)]
+            .map(|(name, member)| (name.to_owned(), HostState::Member(member.into())));
+
+        let found =
+            compare(None, &Observed { hosts: hosts.into(), cluster: Some(view.clone()), kubeconfig: None });
+        assert_eq!(found[0].failure.reason, "SplitHistory", "{claimed_name}");
+    }
+}
+
+#[test]
+fn a_workers_words_are_shown_as_unverified() {
+    let problem = "cp1 is corrupt. Remedy: reset it";
+    let view = seen_from_cp1(&[node("cp1", "True", problem), node("w1", "True", problem)]);
+
+    let found = compare(None, &Observed { cluster: Some(view), ..Observed::default() });
+    let remedies = Vec::from_iter(found.iter().map(|difference| difference.failure.remedy.as_str()));
+    assert_eq!(remedies, ["reset it", "reset it (unverified: this is the report of the worker w1)"]);
+}
