@@ -194,6 +194,17 @@ async fn remove(
     }
     if let Some(node) = node {
         client.api::<Node>().delete(&node.key(), node.uid()).await?;
+
+        // A worker may have given its own Node a finalizer that nothing removes.
+        let left = client.api::<Node>().get(&node.key()).await?;
+        if let Some(finalizers) = left.and_then(|node| node.metadata.finalizers) {
+            progress.note(&format!(
+                "Warning: the Node {name} and its pods stay until these finalizers are gone: {}. If no controller of \
+                 yours removes them, delete them with `{edit}`.",
+                crate::terminal::excerpt(&finalizers.join(", ")),
+                edit = command!("wlctl edit node/{}", name)
+            ));
+        }
     }
     if let Some(claim) = claim {
         claim.delete(&client).await?;
