@@ -198,7 +198,7 @@ impl Rules {
                 .chain(api_addresses())
                 .collect(),
             hosts: nodes.all_addresses().chain(api_addresses()).collect(),
-            ingress: nodes.ingress_ports().collect(),
+            ingress: nodes.ingress_ports(&self.reserved.flags.ingress_nodes).collect(),
             local_ingress: nodes.own_ingress_ports(),
             api_servers,
         };

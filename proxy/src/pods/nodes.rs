@@ -133,9 +133,17 @@ impl Nodes {
         nodes.flat_map(|node| node.addresses.iter().chain(&node.external)).copied()
     }
 
-    /// The ingress's ports at the internal and external addresses of its nodes.
-    pub(crate) fn ingress_ports(&self) -> impl Iterator<Item = (IpAddr, Arc<IngressPorts>)> {
-        self.all().flat_map(|node| {
+    /// The ingress's ports at the internal and external addresses of this node, the control planes and the `chosen`
+    /// nodes. Any other worker could report another node's address, with ports of its choice. For a repeated address,
+    /// the last entry is the most credible.
+    pub(crate) fn ingress_ports(
+        &self,
+        chosen: &[String],
+    ) -> impl Iterator<Item = (IpAddr, Arc<IngressPorts>)> {
+        let workers = self.others.iter().filter(|node| !node.is_control_plane && chosen.contains(&node.name));
+        let control_planes = self.others.iter().filter(|node| node.is_control_plane);
+
+        workers.chain(control_planes).chain([&self.own]).flat_map(|node| {
             let addresses = node.addresses.iter().chain(&node.external);
             addresses.filter_map(|address| Some((*address, node.ingress_ports.clone()?)))
         })

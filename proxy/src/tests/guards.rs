@@ -288,6 +288,21 @@ fn an_older_load_balancer_takes_no_port_by_adding_it() {
 }
 
 #[test]
+fn a_worker_neither_frees_nor_reserves_ingress_ports_at_another_nodes_address() {
+    let mut ingress = node("ingress", 2021, "10.244.4.0/24", &["10.0.0.4"]);
+    ingress["metadata"]["labels"] = json!({"node-role.kubernetes.io/control-plane": ""});
+    ingress["metadata"]["annotations"] = json!({"windlass.dev/ingress-ports": r#"{"8080": []}"#});
+    let mut liar = node("liar", 2022, "10.244.3.0/24", &["10.0.0.3", "10.0.0.4"]);
+    liar["metadata"]["annotations"] = json!({"windlass.dev/ingress-ports": r#"{"9090": []}"#});
+
+    for (port, is_served) in [(8080, false), (9090, true)] {
+        let external = service("shop", "s", 1, &["10.0.0.4"], &[port]);
+        let (text, _) = update(&mut rules(), &cluster(&[ingress.clone(), liar.clone(), external]));
+        assert_eq!(serves(&text, "10.0.0.4", port), is_served, "{port}");
+    }
+}
+
+#[test]
 fn a_port_of_the_ingress_is_translated_only_for_the_namespace_that_had_it_first() {
     let mut here = node("here", 2020, "10.244.1.0/24", &["10.0.0.1"]);
     here["metadata"]["annotations"] = json!({"windlass.dev/ingress-ports": r#"{"8080": ["first"]}"#});
