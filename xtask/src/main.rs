@@ -23,6 +23,7 @@ mod proto;
 mod reference;
 mod release_check;
 mod soak;
+mod terminal_text;
 mod tidy;
 mod tutorial;
 mod types;

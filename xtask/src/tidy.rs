@@ -1,5 +1,5 @@
 //! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features, links,
-//! the changelog and the table of formats.
+//! the changelog, the table of formats, and how commands are suggested and text is printed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::cycles::{self, Source};
 
 const FORMATS: &str = "docs/reference/formats.md";
+const WLADM_REFERENCE: &str = "docs/reference/wladm.md";
 
 /// The workspace crates that each crate may depend on; see docs/develop/architecture.md. `deps` and `defaults` have no code.
 const IMPORTS: &[(&str, &[&str])] = &[
@@ -112,10 +113,12 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     violations.extend(crate::changelog::violations(&read(root, "CHANGELOG.md")?, env!("CARGO_PKG_VERSION")));
 
     let formats = read(root, FORMATS)?;
+    let reference = read(root, WLADM_REFERENCE)?;
     let mut texts = Vec::new();
     for path in sources(root)? {
         let text = read(root, &path)?;
         violations.extend(unlisted_formats(&text, &formats));
+        violations.extend(crate::terminal_text::violations(&path.to_string_lossy(), &text, &reference));
         if !text.starts_with("//!") {
             violations
                 .push(format!("{}:1: missing `//!` comment that says what the file is for", path.display()));
