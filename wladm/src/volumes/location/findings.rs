@@ -1,5 +1,6 @@
 //! Says where the disks and the API differ, and which command settles it. All commands are for a control plane.
 
+use process::terminal::built;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::Contents;
@@ -125,8 +126,10 @@ impl Survey {
     fn choice(&self, volume: &Volume) -> String {
         let name = volume.name();
         let commands = self.candidates(name).into_iter().map(|Replica { node, .. }| {
-            let force = if self.needs_force(volume, node) { " --force" } else { "" };
-            format!("`{}{force}`", command!("wladm volume adopt {} --node {}", name, node))
+            match self.needs_force(volume, node) {
+                true => format!("`{}`", command!("wladm volume adopt {} --node {} --force", name, node)),
+                false => format!("`{}`", command!("wladm volume adopt {} --node {}", name, node)),
+            }
         });
         let choice = format!(
             "check the data in {}, and choose it on a control plane with {}",
@@ -367,9 +370,8 @@ fn recover(node: &str) -> String {
 }
 
 fn from_archive(flags: &str) -> String {
-    format!(
-        "choose an archive from `wladm backup list` for `wladm restore --volumes ARCHIVE {flags}` on a control plane"
-    )
+    let restore = command!("wladm restore --volumes ARCHIVE {}", built(flags));
+    format!("choose an archive from `wladm backup list` for `{restore}` on a control plane")
 }
 
 fn end_silence(node: &str, why: &Silence) -> String {

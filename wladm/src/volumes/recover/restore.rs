@@ -89,7 +89,8 @@ fn restore(
     if let Some(objection) = objection.as_ref().filter(|_| !args.overwrite) {
         // Only now is it known that an earlier release's node has no data. It rejects an empty stream.
         _ = delivery.send(&mut io::empty());
-        bail!("{objection}. To use the archive's data instead, add --claim {} --overwrite", volume.label());
+        let flags = command!("--claim {} --overwrite", volume.label());
+        bail!("{objection}. To use the archive's data instead, add {flags}");
     }
 
     let Restored { path, replaced } = delivery.send(data)?;
