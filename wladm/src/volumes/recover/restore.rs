@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{Client, Key, ListOptions, Object, PatchKind, Target};
+use client::{Client, Key, ListOptions, PatchKind, Target};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::Value;
 
