@@ -1,5 +1,5 @@
 //! A control plane's care for the copies of volumes: it mirrors archives, prunes, publishes what it holds, and exports
-//! the age of each volume's newest copy.
+//! the age of the copy from which each volume would be recovered.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,10 +26,10 @@ const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sender of an archive only reads a file, so it has no reason to pause.
 const MIRROR_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The claims of local volumes, each with the time of its newest recoverable copy.
+/// The claims of local volumes, each with the time of the copy that a recovery would take.
 static NEWEST: Mutex<Vec<(Key, Option<Timestamp>)>> = Mutex::new(Vec::new());
 static REGISTERED: LazyLock<()> = LazyLock::new(|| {
-    let help = "The age of the claim's newest backup outside the host of its volume. +Inf if there is none.";
+    let help = "The age of the backup from which the claim would be recovered if its host were lost. +Inf if there is none.";
     let options = Opts::new("windlass_volume_backup_age_seconds", help);
     let gauges =
         GaugeVec::new(options, &["namespace", "persistentvolumeclaim"]).expect("the names are valid");
@@ -124,7 +124,7 @@ async fn observe(host: &Host, client: &Client) -> Result<()> {
         if volumes.is_empty() { Directory::default() } else { Directory::read(host, client).await? };
 
     let newest = |volume: &Volume| {
-        Some((volume.claim()?, directory.recoverable(volume).first().map(|located| located.archive.created)))
+        Some((volume.claim()?, directory.best(volume).map(|located| located.archive.created)))
     };
     *NEWEST.lock().unwrap_or_else(PoisonError::into_inner) = volumes.iter().filter_map(newest).collect();
     LazyLock::force(&REGISTERED);

@@ -8,10 +8,12 @@ use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::Name;
 use super::encryption::Identities;
 use super::framing;
 use crate::cluster::record::ClusterRecord;
 use crate::pki::keys::{CAS, Keys};
+use crate::store::history::Ancestry;
 
 /// The metadata and keys of an archive.
 #[derive(Clone, Serialize, Deserialize)]
@@ -27,6 +29,9 @@ pub(crate) struct Manifest {
     /// Whether volumes follow the snapshot.
     #[serde(default)]
     pub has_volumes: bool,
+    /// `None` in the archive of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestry: Option<Ancestry>,
 }
 
 /// An archive whose checksums, configuration and keys have been checked.
@@ -59,6 +64,13 @@ impl Archive {
     /// Verifies all of `file`, which is the archive at `path` or a copy.
     pub(crate) fn from_file(file: File, path: &Path, identities: Identities) -> Result<Self> {
         Self::check(file, path, identities).with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    /// Where the cluster comes from that wrote the archive. An earlier release has left a part of that in the file's name.
+    pub(crate) fn ancestry(&self) -> Ancestry {
+        let name = self.path.file_name().and_then(|name| Name::parse(name.to_str()?));
+        let start = name.and_then(|name| name.fresh_start());
+        self.manifest.ancestry.clone().unwrap_or(Ancestry { start, ancestors: Vec::new() })
     }
 
     /// The size of the file.

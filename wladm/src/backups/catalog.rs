@@ -15,7 +15,7 @@ use crate::files;
 use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::pki::keys::Keys;
-use crate::store::history::LocalHistory;
+use crate::store::history::{Ancestry, LocalHistory};
 
 /// The reason of the archives that the agent writes and removes.
 pub(crate) const SCHEDULED: &str = "scheduled";
@@ -23,7 +23,7 @@ pub(crate) const SCHEDULED: &str = "scheduled";
 pub(crate) const VOLUMES: &str = "-volumes";
 /// Appended to the reason of an archive that lacks some local volumes.
 pub(crate) const INCOMPLETE: &str = "-incomplete";
-/// Separates a writer's name from the time of its cluster's [`fresh_start`].
+/// Separates a writer's name from the time of its cluster's last restore on a fresh host.
 const RESTORED: &str = "-restored-";
 const PLAIN: &str = ".backup";
 const ENCRYPTED: &str = ".backup.age";
@@ -83,13 +83,16 @@ impl Name {
         series(self) == series(other)
     }
 
-    /// Whether the archive is in the past of a cluster with this [`fresh_start`]. A rehearsal's archives have the real
+    /// Whether the archive is in the past of a cluster with this ancestry. A rehearsal's archives have the real
     /// cluster's ID and volume names, but not its data.
-    pub(crate) fn is_of_history(&self, fresh_start: Option<Timestamp>) -> bool {
-        let suffix = self.node.rsplit_once(RESTORED).map(|(_, hex)| hex).filter(|hex| hex.len() == 8);
-        let writers_start = suffix.and_then(|hex| i64::from_str_radix(hex, 16).ok());
-        writers_start == fresh_start.map(Timestamp::as_second)
-            || writers_start.is_none() && fresh_start.is_some_and(|start| self.created < start)
+    pub(crate) fn is_of_history(&self, ancestry: &Ancestry) -> bool {
+        ancestry.includes(self.fresh_start(), self.created)
+    }
+
+    /// When the writer's cluster was last restored on a fresh host, in seconds.
+    pub(crate) fn fresh_start(&self) -> Option<i64> {
+        let suffix = self.node.rsplit_once(RESTORED).map(|(_, hex)| hex).filter(|hex| hex.len() == 8)?;
+        i64::from_str_radix(suffix, 16).ok()
     }
 
     /// Where `host` keeps this archive.
@@ -175,9 +178,9 @@ pub(crate) fn writer(host: &Host) -> String {
     }
 }
 
-/// When the cluster was last restored on a fresh host.
-pub(crate) fn fresh_start(host: &Host) -> Option<Timestamp> {
-    LocalHistory::find(host).ok()??.lineage.fresh_start
+/// The restores on fresh hosts that have led to this cluster.
+pub(crate) fn ancestry(host: &Host) -> Ancestry {
+    LocalHistory::find(host).ok().flatten().unwrap_or_default().lineage.ancestry()
 }
 
 /// Distinguishes clusters of the same name.

@@ -111,6 +111,7 @@ impl PartialArchive {
             cluster: host.cluster.clone(),
             keys: host.keys()?,
             has_volumes: false,
+            ancestry: Some(catalog::ancestry(host)),
         };
         let name = Name::new(host, manifest.created, reason)?;
         let is_directory = |path: &Path| path.is_dir() || path.to_string_lossy().ends_with('/');

@@ -49,6 +49,7 @@ fn encoded(host: &Host, snapshot: &[u8]) -> Vec<u8> {
         cluster: host.cluster.clone(),
         keys: host.keys().unwrap(),
         has_volumes: false,
+        ancestry: None,
     };
     let mut bytes = Vec::new();
     framing::write(

@@ -61,7 +61,7 @@ pub enum Command {
 /// The subcommands `list` and `move`. The enum is released, and cannot gain a variant.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Show each volume's claim, node, size, use and newest backup, and data that has no PersistentVolume.
+    /// Show each volume's claim, node, size, use and the age of its best backup, and data that has no PersistentVolume.
     List,
     /// Move a claim's data to another node. Its pods are stopped only for the last changes.
     Move {
@@ -184,11 +184,11 @@ async fn list(host: &Host, client: &Client) -> Result<()> {
         let [class, node, size] =
             [spec["storageClassName"].as_str(), volume.node(), spec["capacity"]["storage"].as_str()]
                 .map(|text| text.unwrap_or("-").to_owned());
-        let backup = match copies.recoverable(volume).first() {
+        let backup = match copies.best(volume) {
             _ if volume.node().is_none() => "-".to_owned(),
-            Some(newest) => {
-                let doubt = newest.copy.doubt().map_or("", |_| " (may be inconsistent)");
-                format!("{}{doubt}", age(newest.archive.created, Timestamp::now()))
+            Some(best) => {
+                let doubt = best.copy.doubt().map_or("", |_| " (may be inconsistent)");
+                format!("{}{doubt}", age(best.archive.created, Timestamp::now()))
             }
             None => "none".to_owned(),
         };

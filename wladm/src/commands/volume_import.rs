@@ -19,6 +19,7 @@ use crate::backups::blocking::detached;
 use crate::backups::space;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
+use crate::volumes::history::Kind;
 use crate::volumes::import::Source;
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
@@ -84,7 +85,8 @@ impl ImportArgs {
 
         let node = volume.node().unwrap_or_default().to_owned();
         let sending = format!("Sending to {node}");
-        let target = volume.clone();
+        let history = volume.history().then(Kind::Import, &node, None, &[]);
+        let target = volume.clone().with_history(&history);
         let sent =
             detached(move || source.send(&transfers, &target, is_empty, &mut meter(&sending, timeout))).await;
         let digest = sent.with_context(|| match is_empty {
@@ -92,7 +94,8 @@ impl ImportArgs {
             false => format!("{key} is not imported, and its pods will wait until it is"),
         })?;
 
-        volume.patch(&client, json!({"metadata": {"annotations": {IMPORTING: null}}})).await?;
+        let imported = Volume(json!({"metadata": {"annotations": {IMPORTING: null}}})).with_history(&history);
+        volume.patch(&client, imported.0).await?;
         println!(
             "{key}: imported and verified {} files of {} on {node}",
             digest.files,

@@ -152,7 +152,10 @@ impl<'a> Destination<'a> {
             let replaced = self.set_aside()?;
             fs::rename(root, &self.path)?;
             File::open(staging.join(".."))?.sync_all()?;
-            self.record(|record| record.departure = None);
+            self.record(|record| {
+                record.departure = None;
+                record.history = self.volume.history();
+            });
             Ok(Restored { path: self.path.clone(), replaced })
         };
         let written = write().with_context(|| format!("cannot write {}", self.path.display()));

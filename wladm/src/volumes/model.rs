@@ -11,6 +11,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::history::History;
+
 /// The label of a volume that has yet to be compared with the disks. The control planes' agents watch for it.
 pub(crate) const UNVERIFIED: &str = "local.windlass.dev/unverified";
 /// The annotation of a volume whose reclaim policy a restore has changed from `Delete` to `Retain`.
@@ -24,6 +26,8 @@ pub(crate) const RECOVERED_FROM: &str = "local.windlass.dev/recovered-from";
 const RECOVERED_TO: &str = "local.windlass.dev/recovered-to";
 /// The annotation of a volume that `wladm volume import` has created, and not filled yet.
 pub(crate) const IMPORTING: &str = "local.windlass.dev/importing";
+/// The annotation with the [`History`], as JSON.
+const HISTORY: &str = "local.windlass.dev/history";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// How many volumes a message names.
 const MAX_NAMES: usize = 10;
@@ -102,6 +106,26 @@ impl Volume {
     /// The lost host whose copy a backup has replaced, and which may return with it.
     pub(crate) fn recovered_from(&self) -> Option<&str> {
         self.0["metadata"]["annotations"][RECOVERED_FROM].as_str().filter(|lost| self.node() != Some(lost))
+    }
+
+    /// A history that cannot be read proves nothing.
+    pub(crate) fn history(&self) -> History {
+        let json = self.0["metadata"]["annotations"][HISTORY].as_str();
+        json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    /// The object, or a merge patch for it, with this history.
+    pub(crate) fn with_history(mut self, history: &History) -> Self {
+        if !history.is_empty() {
+            self.0["metadata"]["annotations"][HISTORY] = json!(history).to_string().into();
+        }
+        self
+    }
+
+    /// Whether new pods wait because a restore has made the volume's place uncertain.
+    pub(crate) fn awaits_verification(&self) -> bool {
+        let annotations = &self.0["metadata"]["annotations"];
+        annotations[MOVING_TO].is_string() && annotations[HELD_FOR] == Hold::Restore.reason()
     }
 
     pub(crate) fn is_unverified(&self) -> bool {

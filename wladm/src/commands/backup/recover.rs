@@ -1,9 +1,9 @@
 //! `wladm volume recover`: chooses a copy for each volume of a lost host, asks the user, and reads the archives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use client::{Client, Key};
 use jiff::Timestamp;
@@ -19,19 +19,23 @@ use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 use crate::terminal::excerpt;
-use crate::text::age;
+use crate::text::{age, comma_separated};
 use crate::volumes::backup::{entries, read_sections};
 use crate::volumes::copies::{Directory, Located, mirror};
 use crate::volumes::model::{self, Volume};
-use crate::volumes::recover::failover::{Failover, Group, Stranded};
+use crate::volumes::recover::failover::{Failover, Group, Loss, Stranded, ensure_down};
 use crate::volumes::recover::restore::inconsistency;
 use crate::volumes::transfer::Transfers;
 
 /// Flags of `wladm volume recover`.
 #[derive(Args, Debug)]
 pub struct RecoverArgs {
-    /// The node whose host is lost. It must be down, or removed.
-    node: String,
+    /// The node whose host is lost. If it is Ready, only its volumes without data are recovered, on that node.
+    #[arg(required_unless_present = "all")]
+    node: Option<String>,
+    /// Recover the volumes of all nodes that are down or removed, and all volumes without data.
+    #[arg(long, conflicts_with = "node")]
+    all: bool,
     /// Recover only this claim's volume. Can be repeated.
     #[arg(long, value_name = "NAMESPACE/NAME")]
     claim: Vec<String>,
@@ -42,6 +46,9 @@ pub struct RecoverArgs {
     /// claim's newest consistent copy]
     #[arg(long, value_name = "ARCHIVE")]
     archive: Option<PathBuf>,
+    /// Use the backup although another node reports a copy of the volume. That copy is set aside.
+    #[arg(long, requires = "claim")]
+    from_backup: bool,
     /// Confirm that the host is off, and that writes since the backups are given up.
     #[arg(long, short)]
     yes: bool,
@@ -57,6 +64,7 @@ type Plan = BTreeMap<Name, Vec<Volume>>;
 /// One run of the command. Its methods block.
 struct Recovery {
     args: RecoverArgs,
+    loss: Loss,
     host: Host,
     client: Client,
     runtime: Handle,
@@ -66,15 +74,25 @@ impl RecoverArgs {
     pub(crate) async fn run(self) -> Result<()> {
         let host = Host::open_control_plane()?;
         let client = host.connect().await?;
-        let recovery = Recovery { args: self, host, client, runtime: Handle::current() };
+        let nodes = match &self.node {
+            Some(node) => vec![node.clone()],
+            None => Loss::all_nodes(&host, &client, self.timeout).await?,
+        };
+
+        let loss = Loss { nodes, overrides_disks: self.from_backup };
+        let recovery = Recovery { args: self, loss, host, client, runtime: Handle::current() };
         detached(move || recovery.run()).await
     }
 }
 
 impl Recovery {
     fn run(&self) -> Result<()> {
-        let Self { args, host, client, runtime } = self;
+        let Self { args, loss, host, client, runtime } = self;
         let stranded = runtime.block_on(self.find_volumes())?;
+        if stranded.groups.is_empty() && stranded.objections.is_empty() && stranded.recovered.is_empty() {
+            println!("No volume has lost its data.");
+            return Ok(());
+        }
         let (directory, mut given) = self.find_copies()?;
 
         let mut failed = Vec::new();
@@ -82,14 +100,18 @@ impl Recovery {
             report_failure(volume, why, &mut failed);
         }
         let plan = self.plan(&stranded.groups, &directory, &mut failed);
+        let homes = plan.values().flatten().filter_map(Volume::node);
+        let mut down =
+            BTreeSet::from_iter(homes.chain(stranded.recovered.iter().filter_map(Volume::recovered_from)));
+        down.retain(|node| runtime.block_on(ensure_down(client, node)).is_ok());
         if !plan.is_empty() {
-            self.confirm(&plan)?;
+            self.confirm(&plan, &down)?;
         }
 
-        let mut failover = Failover::open(host, client, runtime, &args.node, args.timeout)?;
+        let mut failover = Failover::open(host, client, runtime, loss, args.timeout)?;
         for volume in &stranded.recovered {
             suggest!("{}: already recovered on {}", volume.label(), volume.node().unwrap_or_default());
-            runtime.block_on(failover.release_pods(volume))?;
+            runtime.block_on(failover.release_pods(volume, volume.recovered_from().unwrap_or_default()))?;
         }
         for (name, volumes) in plan.iter().rev() {
             match given.take().map_or_else(|| self.open(&failover.transfers, &directory, name), Ok) {
@@ -105,12 +127,13 @@ impl Recovery {
             println!("The pods are ready.");
         }
         ensure!(failed.is_empty(), "not recovered: {}", model::names(&failed));
-        suggest!(
-            "If {} returns, its copies are kept, and no pod uses them. If it is gone, run `{remove}`, \
-             unless you have done so.",
-            args.node,
-            remove = command!("wladm node remove {} --force", args.node)
-        );
+        for node in down {
+            suggest!(
+                "If {node} returns, its copies are kept, and no pod uses them. If it is gone, run `{remove}`, \
+                 unless you have done so.",
+                remove = command!("wladm node remove {} --force", node)
+            );
+        }
         Ok(())
     }
 
@@ -120,17 +143,18 @@ impl Recovery {
         let exists = async |name: &str| {
             anyhow::Ok(self.client.api::<Node>().get(&Key::new("", name)).await?.is_some())
         };
-        for name in [node].into_iter().chain(to) {
+        for name in node.iter().chain(to) {
             let hint =
                 if name.contains('/') { ": to choose a claim, name its node and add --claim" } else { "" };
             ensure!(api::validation::dns_subdomain(name).is_empty(), "{name:?} is not a node's name{hint}");
         }
         if let Some(to) = to {
-            ensure!(to != node, "--to names the lost host");
+            let is_lost = node.as_ref() == Some(to) && ensure_down(&self.client, to).await.is_ok();
+            ensure!(!is_lost, "--to names the lost host");
             ensure!(exists(to).await?, "the cluster has no node {to}: see `wladm status`");
         }
 
-        let mut stranded = Stranded::find(&self.host, &self.client, node, self.args.timeout).await?;
+        let mut stranded = Stranded::find(&self.host, &self.client, &self.loss, self.args.timeout).await?;
         let Stranded { groups, objections, recovered } = &mut stranded;
         let objected = objections.iter().map(|(volume, _)| volume);
         let labels = Vec::from_iter(
@@ -141,13 +165,14 @@ impl Recovery {
                 .chain(&*recovered)
                 .map(Volume::label),
         );
-        ensure!(
-            !labels.is_empty() || exists(node).await?,
-            "the cluster has no node {node}: see `wladm status`"
-        );
-        ensure!(!labels.is_empty(), "{node} has no volume to recover: see `wladm volume list`");
+        if let Some(node) = node.as_ref().filter(|_| labels.is_empty()) {
+            ensure!(exists(node).await?, "the cluster has no node {node}: see `wladm status`");
+            ensure_down(&self.client, node).await?;
+            bail!("{node} has no volume to recover: see `wladm volume list`");
+        }
         if let Some(unknown) = claims.iter().find(|claim| !labels.contains(claim)) {
-            return Err(anyhow!("{node} has no volume of the claim {unknown}: see `wladm volume list`"));
+            let holder = node.as_deref().unwrap_or("the cluster");
+            bail!("{holder} has no volume of the claim {unknown} to recover: see `wladm volume list`");
         }
 
         // The groups stay whole, since a claim that is not selected still decides which archive fits.
@@ -162,7 +187,7 @@ impl Recovery {
 
     /// The copies to choose from and, if `--archive` is a file or a URL, that archive.
     fn find_copies(&self) -> Result<(Directory, Option<Archive>)> {
-        let Self { args, host, client, runtime } = self;
+        let Self { args, host, client, runtime, .. } = self;
         let named = args.archive.as_deref().and_then(Path::to_str).and_then(Name::parse);
         if let Some(location) = args.archive.as_ref().filter(|path| named.is_none() || path.exists()) {
             let archive = runtime.block_on(args.source.open(location))?;
@@ -190,56 +215,62 @@ impl Recovery {
     /// Chooses and prints each volume's copy.
     fn plan(&self, groups: &[Group], directory: &Directory, failed: &mut Vec<Volume>) -> Plan {
         let mut plan = Plan::new();
-        for Group { stranded, recovered } in groups {
-            let common = directory.matching_archive(stranded, recovered);
+        for group in groups {
             let mut chosen = Vec::new();
-            for volume in stranded.iter().filter(|volume| self.is_selected(volume)) {
-                let copies = directory.recoverable(volume);
-                let in_common = copies.iter().find(|located| Some(located.archive) == common).copied();
-                let Some(best) = in_common.or_else(|| directory.best(volume)) else {
-                    report_failure(volume, &self.no_copy(directory, volume), failed);
-                    continue;
-                };
-
-                println!("{}\n  from:   {}", volume.label(), self.describe(best));
-                let newer = copies.into_iter().take_while(|other| other.archive != best.archive);
-                newer.for_each(|other| println!("  newer:  {}", self.describe(other)));
-                chosen.push((volume, best.archive));
-            }
-
-            // A database's files and its log, each consistent, may not fit together.
-            let Some(&(_, first)) = chosen.first() else { continue };
-            let has_copy = |volume: &Volume| directory.best(volume).is_some();
-            let is_left_behind =
-                |volume: &Volume| !self.is_selected(volume) && common.is_none() && has_copy(volume);
-            let is_mixed = chosen.iter().any(|(_, archive)| *archive != first)
-                || recovered.iter().any(|volume| !volume.is_recovered_to(first.created))
-                || stranded.iter().any(is_left_behind);
-
-            let names = model::names(stranded.iter().chain(recovered));
-            let mix = format!("{names} share a workload, and their copies are of different times");
-            let is_deliberate = chosen.len() == 1 && !self.args.claim.is_empty();
-            if is_mixed && is_deliberate {
-                eprintln!("Warning: {mix}, so they may not fit together.");
-            }
-            for (volume, archive) in chosen {
-                if is_mixed && !is_deliberate {
-                    let why = format!(
-                        "{mix}. Take them from one archive with --archive, or one at a time with --claim"
-                    );
-                    report_failure(volume, &why, failed);
-                } else {
-                    plan.entry(archive.clone()).or_default().push(volume.clone());
+            for volume in group.stranded.iter().filter(|volume| self.is_selected(volume)) {
+                match self.choose(directory, volume) {
+                    Ok(archive) => chosen.push((volume, archive)),
+                    Err(why) => report_failure(volume, &why, failed),
                 }
+            }
+
+            let Some(&(_, first)) = chosen.first() else { continue };
+            let mix = mix(directory, group, first);
+            let is_deliberate = chosen.len() == 1 && !self.args.claim.is_empty();
+            for (volume, archive) in chosen {
+                match &mix {
+                    Some(mix) if !is_deliberate => {
+                        let common =
+                            directory.common_archive(&group.stranded).filter(|_| group.recovered.is_empty());
+                        let flag =
+                            common.map_or("--archive".to_owned(), |name| command!("--archive {}", name));
+                        let why = format!(
+                            "{mix}. Take them from one archive with {flag}, or one at a time with --claim"
+                        );
+                        report_failure(volume, &why, failed);
+                        continue;
+                    }
+                    Some(mix) => eprintln!("Warning: {mix}, so they may not fit together."),
+                    None => {}
+                }
+                plan.entry(archive.clone()).or_default().push(volume.clone());
             }
         }
         plan
     }
 
-    fn describe(&self, Located { archive, copy, .. }: Located<'_>) -> String {
-        let state = copy
+    /// Prints the volume's best copy and all newer ones. Only the user can choose one that was given up.
+    fn choose<'a>(&self, directory: &'a Directory, volume: &Volume) -> Result<&'a Name, String> {
+        let copies = directory.recoverable(volume);
+        let best = *copies.first().ok_or_else(|| self.no_copy(directory, volume))?;
+        if best.is_given_up && self.args.archive.is_none() {
+            let flag = command!("--archive {}", best.archive);
+            return Err(format!(
+                "all its copies have data that was given up since. To use the best, add {flag}"
+            ));
+        }
+
+        println!("{}\n  from:   {}", volume.label(), self.describe(best));
+        let newer = copies.into_iter().filter(|other| other.archive.created > best.archive.created);
+        newer.for_each(|other| println!("  newer:  {}", self.describe(other)));
+        Ok(best.archive)
+    }
+
+    fn describe(&self, Located { archive, copy, is_given_up }: Located<'_>) -> String {
+        let mut state = copy
             .doubt()
             .map_or("consistent".to_owned(), |why| format!("MAY BE INCONSISTENT: {}", excerpt(why)));
+        state.extend(is_given_up.then_some(", but GIVEN UP by an earlier choice of other data"));
         let name =
             self.args.archive.as_ref().map_or_else(|| archive.to_string(), |path| path.display().to_string());
         format!("{name}\n          {} old, {state}", age(archive.created, Timestamp::now()))
@@ -255,18 +286,21 @@ impl Recovery {
             }
         };
         match directory.predecessor(volume) {
-            Some(Located { archive, .. }) => format!(
+            Some(archive) => format!(
                 "{missing}. {archive} has an earlier claim of that name: to use that, remove {} and run \
                  `{restore}`",
-                self.args.node,
+                volume.node().unwrap_or_default(),
                 restore = command!("wladm restore --volumes ARCHIVE --claim {} --to-node NODE", label)
             ),
-            None => format!("{missing}. To start without the data, delete the claim and its pods"),
+            // Deleting the claim would erase the data of a host that returns.
+            None => format!(
+                "{missing}. Once a lost host's node is removed, `wladm status` says how to go on without the data"
+            ),
         }
     }
 
-    fn confirm(&self, plan: &Plan) -> Result<()> {
-        let RecoverArgs { node, yes, source, .. } = &self.args;
+    fn confirm(&self, plan: &Plan, down: &BTreeSet<&str>) -> Result<()> {
+        let RecoverArgs { yes, source, .. } = &self.args;
         source.identities()?;
         if self.args.archive.as_ref().is_none_or(|path| !path.exists() && source::as_s3_url(path).is_none()) {
             plan.keys().try_for_each(|name| source.ensure_identity(&name.to_string()))?;
@@ -275,6 +309,11 @@ impl Recovery {
             return Ok(());
         }
 
+        if down.is_empty() {
+            return prompt::confirm("The writes since these backups are given up. ", "add --yes to go ahead");
+        }
+
+        let node = comma_separated(down);
         let warning = format!(
             "The writes since these backups are given up. {node} must be powered off: if it is only cut off, its pods \
              go on taking writes beside the new ones.\nIs {node} off? "
@@ -342,6 +381,18 @@ impl Recovery {
         let why = read.err().map_or("the archive lacks it".to_owned(), |error| format!("{error:#}"));
         pending.into_values().for_each(|volume| report_failure(volume, &why, failed));
     }
+}
+
+/// Says so if the group's best copies are not all in `archive`. A database's files and its log, each consistent, may
+/// then not fit together, and one archive for all may give up newer data. So the user must choose.
+fn mix(directory: &Directory, Group { stranded, recovered }: &Group, archive: &Name) -> Option<String> {
+    let is_elsewhere =
+        |volume: &Volume| directory.recoverable(volume).first().is_some_and(|best| best.archive != archive);
+    let is_mixed = stranded.iter().any(is_elsewhere)
+        || recovered.iter().any(|volume| !volume.is_recovered_to(archive.created));
+
+    let names = model::names(stranded.iter().chain(recovered));
+    is_mixed.then(|| format!("{names} share a workload, and their copies are of different times"))
 }
 
 fn report_failure(volume: &Volume, why: &str, failed: &mut Vec<Volume>) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use process::terminal::built;
 
 use crate::backups::archive::Archive;
 use crate::backups::encryption::Identities;
@@ -64,12 +65,16 @@ fn download_directory() -> PathBuf {
 impl SourceArgs {
     /// The arguments by which another command opens `location` in the same way, quoted for a shell.
     pub(super) fn arguments_for(&self, location: &Path) -> String {
-        let S3Args { s3_endpoint, s3_region, s3_ca_file, s3_virtual_hosted } = &self.s3;
         // Options follow the location, so `--` cannot protect it.
         let prefix = if location.to_string_lossy().starts_with('-') { "./" } else { "" };
+        command!("{}{} {}", prefix, location.display(), built(&self.flags()))
+    }
 
-        let mut words = vec![command!("{}{}", prefix, location.display())];
-        words.extend(self.identity.iter().map(|file| command!("--identity {}", file.display())));
+    /// The flags by which another command reaches and decrypts the same archives, quoted for a shell.
+    pub(super) fn flags(&self) -> String {
+        let S3Args { s3_endpoint, s3_region, s3_ca_file, s3_virtual_hosted } = &self.s3;
+        let mut words =
+            Vec::from_iter(self.identity.iter().map(|file| command!("--identity {}", file.display())));
         words.extend(s3_endpoint.iter().map(|url| command!("--s3-endpoint {}", url)));
         words.extend(s3_region.iter().map(|region| command!("--s3-region {}", region)));
         words.extend(s3_ca_file.iter().map(|file| command!("--s3-ca-file {}", file.display())));

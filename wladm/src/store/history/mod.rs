@@ -33,12 +33,33 @@ pub(crate) struct Lineage {
     pub restored: Option<Timestamp>,
     /// The time of the last restore on a fresh host, which may have been a rehearsal.
     pub fresh_start: Option<Timestamp>,
+    /// The clusters from which restores on fresh hosts have led to this one. An earlier release records none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
     /// The histories that restores in place have replaced since then.
     pub replaced: Vec<Replaced>,
     /// The members of earlier histories, which may return.
     pub former: Vec<Machine>,
     /// The pins of the cluster CAs of the replaced histories. An archive may be older than a rotation.
     pub former_cas: Vec<String>,
+}
+
+/// A cluster whose archive was restored on a fresh host.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Ancestor {
+    /// Its own fresh start, in seconds, as the names of its archives have it.
+    pub start: Option<i64>,
+    /// It may have gone on after this, if that restore was a rehearsal.
+    pub until: Timestamp,
+}
+
+/// Where the cluster that wrote an archive comes from.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Ancestry {
+    /// As [`Ancestor::start`].
+    pub start: Option<i64>,
+    pub ancestors: Vec<Ancestor>,
 }
 
 /// A history whose data one of its members gave up for a restore.
@@ -130,7 +151,36 @@ impl LocalHistory {
     }
 }
 
+impl Ancestry {
+    /// Whether an archive that the cluster with this `start` wrote at `created` is in this one's past.
+    pub(crate) fn includes(&self, start: Option<i64>, created: Timestamp) -> bool {
+        let has_written = |ancestor: &Ancestor| ancestor.start == start && created <= ancestor.until;
+        start == self.start || self.known_ancestors().iter().any(has_written)
+    }
+
+    /// The ancestors of a cluster that begins `now` with this one's archive from `created`.
+    pub(crate) fn continued(&self, created: Timestamp, now: Timestamp) -> Vec<Ancestor> {
+        let mut ancestors = self.known_ancestors();
+        // The fresh host's clock may be behind.
+        ancestors.push(Ancestor { start: self.start, until: now.max(created) });
+        ancestors
+    }
+
+    /// Without a record, a restored cluster is known to descend only from the original one.
+    fn known_ancestors(&self) -> Vec<Ancestor> {
+        let restored = self.start.and_then(|second| Timestamp::from_second(second).ok());
+        match restored {
+            Some(until) if self.ancestors.is_empty() => vec![Ancestor { start: None, until }],
+            _ => self.ancestors.clone(),
+        }
+    }
+}
+
 impl Lineage {
+    pub(crate) fn ancestry(&self) -> Ancestry {
+        Ancestry { start: self.fresh_start.map(Timestamp::as_second), ancestors: self.ancestors.clone() }
+    }
+
     fn add_former(&mut self, members: &[Machine]) {
         for member in members {
             self.former.retain(|known| known.address != member.address);

@@ -58,10 +58,10 @@ impl Directory {
     /// Replaces what the control planes remember of the bucket with what it holds.
     pub(crate) async fn add_bucket(&mut self, host: &Host, bucket: &Bucket) -> Result<()> {
         let cluster_id = Some(catalog::cluster_id(&host.keys()?));
-        let fresh_start = catalog::fresh_start(host);
+        let ancestry = catalog::ancestry(host);
         let mut names = Vec::from_iter(bucket.list().await?.keys().filter_map(|name| Name::parse(name)));
         names.retain(|name| {
-            name.has_volumes() && name.cluster_id == cluster_id && name.is_of_history(fresh_start)
+            name.has_volumes() && name.cluster_id == cluster_id && name.is_of_history(&ancestry)
         });
         names.sort();
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use client::{Client, Key};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::timeout;
 
@@ -18,14 +18,13 @@ use crate::backups::catalog::{Name, SCHEDULED};
 use crate::cluster;
 use crate::node::host::Host;
 use crate::volumes::backup::entries;
+use crate::volumes::history::{History, Ranked};
 use crate::volumes::model::Volume;
 
 /// With an archive on two control planes, each of its volumes has a copy away from its own host.
 const WANTED_HOLDERS: usize = 2;
 /// The backup directory may be on a network filesystem that hangs.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(15);
-/// By how much the clocks of two control planes may differ.
-const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
@@ -46,14 +45,16 @@ pub(crate) struct Stored {
     pub is_in_bucket: bool,
     /// Whether one of `hosts` has it on a network filesystem.
     pub(super) is_remote: bool,
+    /// Where each volume is in the index.
+    pub(super) positions: BTreeMap<String, usize>,
 }
 
 /// A copy of a volume, in its archive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Located<'a> {
     pub archive: &'a Name,
-    pub stored: &'a Stored,
     pub copy: &'a VolumeCopy,
+    pub is_given_up: bool,
 }
 
 impl Directory {
@@ -107,53 +108,54 @@ impl Directory {
         Ok(())
     }
 
-    /// The copies of a volume that can be read now and outlast its host, the newest first.
+    /// The volume's history. Unless a restore has rolled its PersistentVolume back, that knows all.
+    pub(crate) fn history(&self, volume: &Volume) -> History {
+        let archived = self.archives.values().filter_map(|stored| stored.copy(volume)?.history.as_ref());
+        archived.filter(|_| volume.is_unverified()).fold(volume.history(), History::caught_up_with)
+    }
+
+    /// The copies of a volume that can be read now and outlast its host, the best first.
     pub(crate) fn recoverable(&self, volume: &Volume) -> Vec<Located<'_>> {
         let is_elsewhere = |Stored { hosts, is_in_bucket, is_remote, .. }: &Stored| {
             *is_in_bucket || *is_remote || hosts.iter().any(|host| volume.node() != Some(host))
         };
-        let mut copies = self.copies(|copy| copy.volume == volume.name());
-        copies.retain(|located| is_elsewhere(located.stored));
-        copies
+        let archives =
+            self.archives.iter().filter(|(_, stored)| stored.is_available() && is_elsewhere(stored));
+        let copies = archives.filter_map(|(archive, stored)| {
+            let copy = stored.copy(volume)?;
+            Some(((archive, copy), copy.provenance(archive)))
+        });
+
+        let ranked = self.history(volume).rank(self.now, copies).into_iter();
+        ranked
+            .map(|Ranked { copy: (archive, copy), is_given_up }| Located { archive, copy, is_given_up })
+            .collect()
     }
 
-    /// The copy from which a volume is recovered: its newest consistent one, or else its newest.
+    /// The copy from which a volume is recovered unless the user names another.
     pub(crate) fn best(&self, volume: &Volume) -> Option<Located<'_>> {
-        let copies = self.recoverable(volume);
-        copies.iter().find(|located| located.copy.doubt().is_none()).or(copies.first()).copied()
+        self.recoverable(volume).first().copied().filter(|located| !located.is_given_up)
     }
 
-    /// The newest archive with a consistent copy of each of the volumes.
+    /// The best archive with a consistent copy of each of the volumes.
     pub(crate) fn common_archive(&self, volumes: &[Volume]) -> Option<&Name> {
         let consistent = |volume: &Volume| {
-            let copies =
-                self.recoverable(volume).into_iter().filter(|located| located.copy.doubt().is_none());
-            Vec::from_iter(copies.map(|located| located.archive))
+            let copies = self.recoverable(volume).into_iter();
+            let usable = copies.filter(|located| located.copy.doubt().is_none() && !located.is_given_up);
+            Vec::from_iter(usable.map(|located| located.archive))
         };
         let lists = Vec::from_iter(volumes.iter().map(consistent));
         lists.first()?.iter().copied().find(|name| lists.iter().all(|list| list.contains(name)))
     }
 
-    /// The archive that has a copy of the `stranded` volumes and fits the `recovered` ones of their workload.
-    pub(crate) fn matching_archive(&self, stranded: &[Volume], recovered: &[Volume]) -> Option<&Name> {
-        let fits = |name: &&Name| {
-            recovered.iter().all(|volume| volume.is_recovered_to(name.created))
-                && stranded
-                    .iter()
-                    .all(|volume| self.recoverable(volume).iter().any(|copy| copy.archive == *name))
-        };
-        match recovered {
-            [] => self.common_archive(stranded),
-            _ => self.archives.keys().find(fits),
-        }
-    }
-
-    /// The newest copy of an earlier claim that had the name of the volume's.
-    pub(crate) fn predecessor(&self, volume: &Volume) -> Option<Located<'_>> {
+    /// The newest archive with an earlier claim that had the name of the volume's.
+    pub(crate) fn predecessor(&self, volume: &Volume) -> Option<&Name> {
         let claim = super::index::digest(&volume.label());
         let is_earlier =
             |copy: &VolumeCopy| copy.volume != volume.name() && super::index::digest(&copy.claim) == claim;
-        self.copies(is_earlier).first().copied()
+
+        let mut available = self.archives.iter().rev().filter(|(_, stored)| stored.is_available());
+        available.find(|(_, stored)| stored.index.copies.iter().any(is_earlier)).map(|(name, _)| name)
     }
 
     pub(crate) fn archive(&self, name: &Name) -> Option<&Stored> {
@@ -187,22 +189,17 @@ impl Directory {
             stored.hosts.extend(is_up.then(|| node.to_owned()));
         }
     }
-
-    /// The selected copies that can be read now, the newest first. A date in the future says nothing, and comes last.
-    pub(super) fn copies(&self, selects: impl Fn(&VolumeCopy) -> bool) -> Vec<Located<'_>> {
-        let mut found = Vec::new();
-        for (archive, stored) in self.archives.iter().rev().filter(|(_, stored)| stored.is_available()) {
-            let copy = stored.index.copies.iter().find(|copy| selects(copy));
-            found.extend(copy.map(|copy| Located { archive, stored, copy }));
-        }
-        found.sort_by_key(|located| self.now.duration_until(located.archive.created) > MAX_CLOCK_SKEW);
-        found
-    }
 }
 
 impl Stored {
     pub(super) fn new(index: Index) -> Self {
-        Self { index, hosts: Vec::new(), is_in_bucket: false, is_remote: false }
+        let positions =
+            index.copies.iter().enumerate().map(|(position, copy)| (copy.volume.clone(), position)).collect();
+        Self { index, hosts: Vec::new(), is_in_bucket: false, is_remote: false, positions }
+    }
+
+    fn copy(&self, volume: &Volume) -> Option<&VolumeCopy> {
+        Some(&self.index.copies[*self.positions.get(volume.name())?])
     }
 
     fn is_available(&self) -> bool {

@@ -1,6 +1,6 @@
 //! What `wladm status` says about the volumes' copies. These are warnings: a tenant can cause most of them.
 
-use super::directory::Directory;
+use super::directory::{Directory, Located};
 use crate::cluster::record::ClusterRecord;
 use crate::health::Failure;
 use crate::health::backups::Series;
@@ -13,20 +13,27 @@ impl Directory {
     pub(crate) fn warnings(&self, cluster: &ClusterRecord, volumes: &[Volume]) -> Vec<Failure> {
         let mut unsaved = Vec::new();
         let mut doubtful = Vec::new();
+        let mut fallbacks = Vec::new();
         for volume in volumes.iter().filter(|volume| volume.node().is_some() && !volume.is_being_reclaimed())
         {
-            match self.recoverable(volume).first() {
-                None => unsaved.push(volume),
-                Some(newest) => doubtful.extend(newest.copy.doubt().map(|why| (volume, why))),
-            }
+            let mut copies = self.recoverable(volume);
+            copies.retain(|located| !located.is_given_up);
+            let Some(newest) = copies.iter().max_by_key(|located| located.archive.created) else {
+                unsaved.push(volume);
+                continue;
+            };
+
+            doubtful.extend(newest.copy.doubt().map(|why| (volume, why)));
+            let best = copies[0];
+            fallbacks
+                .extend((best.archive != newest.archive && newest.copy.doubt().is_some()).then_some(best));
         }
 
         let mut warnings = Vec::from_iter((!unsaved.is_empty()).then(|| no_copy(cluster, &unsaved)));
         if let Some((first, why)) = doubtful.first() {
             let names = model::names(doubtful.iter().map(|(volume, _)| *volume));
             let example = if doubtful.len() > 1 { format!("{}: ", first.label()) } else { String::new() };
-            let kept =
-                self.oldest_fallback(doubtful.iter().map(|(volume, _)| *volume), volumes).unwrap_or_default();
+            let kept = self.oldest_fallback(&fallbacks).unwrap_or_default();
             warnings.push(Failure::new(
                 "VolumeBackupInconsistent",
                 format!("the newest backup of {names} may be inconsistent ({example}{}){kept}", excerpt(why)),
@@ -43,27 +50,9 @@ impl Directory {
         warnings
     }
 
-    /// Names the oldest archive that retention keeps as the last consistent copy of one of the `doubtful` volumes.
-    fn oldest_fallback<'a>(
-        &self,
-        doubtful: impl Iterator<Item = &'a Volume>,
-        all: &[Volume],
-    ) -> Option<String> {
-        let group_of =
-            |volume: &Volume| self.recoverable(volume).first().and_then(|newest| newest.copy.group.as_ref());
-        let fallback = |volume: &Volume| {
-            let group = group_of(volume);
-            let members = Vec::from_iter(
-                all.iter().filter(|other| group.is_some() && group_of(other) == group).cloned(),
-            );
-            let common = self.common_archive(&members);
-            self.recoverable(volume)
-                .into_iter()
-                .find(|located| Some(located.archive) == common)
-                .or_else(|| self.best(volume))
-        };
-        let consistent = doubtful.filter_map(fallback).filter(|best| best.copy.doubt().is_none());
-        let oldest = consistent.min_by_key(|best| best.archive.created)?;
+    /// Names the oldest archive that retention keeps as the last consistent copy of a volume.
+    fn oldest_fallback(&self, fallbacks: &[Located<'_>]) -> Option<String> {
+        let oldest = fallbacks.iter().min_by_key(|best| best.archive.created)?;
 
         let age = crate::text::age(oldest.archive.created, self.now);
         Some(format!(

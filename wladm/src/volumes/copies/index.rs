@@ -1,5 +1,6 @@
 //! The list of an archive's volumes, in the file `.ARCHIVE.index` beside it. It needs no key, and holds no data.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -7,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::backups::archive::Archive;
-use crate::backups::catalog;
+use crate::backups::catalog::{self, Name};
 use crate::files;
 use crate::format::Format;
 use crate::volumes::backup::{Consistency, Entry};
+use crate::volumes::history::{History, Provenance};
 
 pub(super) const FORMAT: Format = Format { name: "archive index", version: 1 };
 pub(super) const SUFFIX: &str = ".index";
@@ -38,6 +40,9 @@ pub(crate) struct VolumeCopy {
     /// The same for all volumes that a pod used together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// `None` in the index of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
 }
 
 impl Index {
@@ -48,6 +53,7 @@ impl Index {
                 claim: entry.volume().label(),
                 consistency: entry.consistency()?,
                 group: entry.copy()?.group.clone(),
+                history: Some(entry.volume().history()),
             })
         };
         Ok(Self {
@@ -68,11 +74,9 @@ impl Index {
         files::write_secret(&path(archive), FORMAT.encode(self)?).map(drop)
     }
 
-    /// Whether the archive has a consistent copy of each of the volumes.
-    pub(super) fn is_consistent_for(&self, volumes: &[&str]) -> bool {
-        let has =
-            |volume: &&str| self.copies.iter().any(|copy| copy.volume == *volume && copy.doubt().is_none());
-        volumes.iter().all(has)
+    /// The volumes that have a consistent copy.
+    pub(super) fn consistent_volumes(&self) -> BTreeSet<&str> {
+        self.copies.iter().filter(|copy| copy.doubt().is_none()).map(|copy| copy.volume.as_str()).collect()
     }
 
     /// The index without the names that tenants chose, for a bucket whose operator can read no archive.
@@ -87,6 +91,7 @@ impl Index {
                 }
             },
             group: copy.group.clone(),
+            history: copy.history.clone(),
         };
         Self { copies: self.copies.iter().map(redact).collect(), ..self.clone() }
     }
@@ -96,6 +101,14 @@ impl VolumeCopy {
     /// The claim or, where that is redacted, the volume's name.
     pub(crate) fn label(&self) -> &str {
         if self.claim.contains('/') { &self.claim } else { &self.volume }
+    }
+
+    pub(super) fn provenance(&self, archive: &Name) -> Provenance<'static> {
+        Provenance::Archive {
+            created: archive.created,
+            is_consistent: self.doubt().is_none(),
+            generation: self.history.as_ref().map(History::generation),
+        }
     }
 
     /// Why the copy may be inconsistent, if it may.

@@ -53,11 +53,11 @@ pub(super) fn mirror(host: &Host) -> PathBuf {
 /// The archives of this cluster's history that have an index, whoever wrote them.
 pub(super) fn indexed(host: &Host) -> Result<Vec<LocalArchive>> {
     let cluster_id = catalog::cluster_id(&host.keys()?);
-    let fresh_start = catalog::fresh_start(host);
+    let ancestry = catalog::ancestry(host);
 
     let mut archives = all(host)?;
     archives.retain(|LocalArchive { name, index, .. }| {
-        name.is_of_history(fresh_start) && index.as_ref().is_some_and(|index| index.cluster_id == cluster_id)
+        name.is_of_history(&ancestry) && index.as_ref().is_some_and(|index| index.cluster_id == cluster_id)
     });
     Ok(archives)
 }

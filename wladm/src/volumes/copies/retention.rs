@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::index::{Index, digest};
 use crate::backups::catalog::{INCOMPLETE, Name};
+use crate::volumes::history::History;
 use crate::volumes::model::Volume;
 
 /// How many volumes of one claim name keep their copies: the present one and three predecessors. Without a bound, a
@@ -24,6 +25,8 @@ pub(crate) struct Retention {
     pub(super) claims: BTreeSet<String>,
     /// The existing local volumes, each with the earliest time at which an archive can have it.
     pub(super) volumes: BTreeMap<String, Timestamp>,
+    /// The histories of those volumes that have one.
+    pub(super) histories: BTreeMap<String, History>,
 }
 
 impl Retention {
@@ -46,8 +49,12 @@ impl Retention {
             |volume: &Volume| created.get(&volume.label()).copied().flatten().unwrap_or(Timestamp::MIN);
         let mut volumes = Volume::list(client).await?;
         volumes.retain(|volume| volume.node().is_some());
+        let mut histories =
+            BTreeMap::from_iter(volumes.iter().map(|volume| (volume.name().to_owned(), volume.history())));
+        histories.retain(|_, history| !history.is_empty());
+
         let volumes = volumes.iter().map(|volume| (volume.name().to_owned(), since(volume))).collect();
-        Ok(Self { keep, now: Timestamp::now(), claims, volumes })
+        Ok(Self { keep, now: Timestamp::now(), claims, volumes, histories })
     }
 
     /// The archives that stay. One without an index may have any volume.
@@ -60,7 +67,7 @@ impl Retention {
         let mut archives = Vec::from_iter(archives);
         archives.sort_by_key(|(name, _)| Reverse(*name));
 
-        let mut kept = BTreeSet::new();
+        let mut kept = self.best(&archives);
         let mut newer = Newer::default();
         let present = archives.iter().filter(|(name, _)| name.created <= self.now);
         let mut uncovered = self.groups(present.filter_map(|(_, index)| *index));
@@ -80,11 +87,29 @@ impl Retention {
                     .any(|(volume, since)| *since <= name.created && !newer.consistent.contains(&**volume)),
             };
 
-            let covers = |group: &mut Vec<&str>| index.is_some_and(|index| index.is_consistent_for(group));
+            let consistent = index.map(Index::consistent_volumes).unwrap_or_default();
+            let covers = |group: &mut Vec<&str>| group.iter().all(|volume| consistent.contains(volume));
             let has_last_group = uncovered.extract_if(.., covers).count() > 0;
             kept.extend((is_recent || has_last_copy || has_last_group).then_some(name));
         }
         kept
+    }
+
+    /// The archives from which the existing volumes would be recovered. Newer copies may be given up.
+    fn best<'a>(&self, archives: &[(&'a Name, Option<&'a Index>)]) -> BTreeSet<&'a Name> {
+        let mut copies: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for (name, index) in archives {
+            for copy in index.iter().flat_map(|index| &index.copies) {
+                copies.entry(&copy.volume).or_default().push((*name, copy.provenance(name)));
+            }
+        }
+        copies.retain(|volume, _| self.volumes.contains_key(*volume));
+
+        let none = History::default();
+        let best = |(volume, copies)| {
+            Some(self.histories.get::<str>(volume).unwrap_or(&none).rank(self.now, copies).first()?.copy)
+        };
+        copies.into_iter().filter_map(best).collect()
     }
 
     /// The existing volumes that are recovered together, as of each one's newest copy. `indexes` begin with the newest.

@@ -25,7 +25,9 @@ use crate::files;
 use crate::machine::PKI;
 use crate::node::host::Host;
 use crate::pki::keys::Keys;
+use crate::store::history::Ancestry;
 use crate::volumes::backup::Consistency;
+use crate::volumes::history::{History, Kind, Predecessor};
 use crate::volumes::model::Volume;
 use crate::volumes::transfer::Duplex;
 use crate::volumes::transfer::pace::Pace;
@@ -33,6 +35,11 @@ use crate::volumes::transfer::pace::Pace;
 const INDEX_V1: &str = include_str!("../../../testdata/archive-index-v1.json");
 const HOLDINGS_V1: &str = include_str!("../../../testdata/archive-holdings-v1.json");
 const CONTENT: &str = "abc";
+
+/// The ancestry of a cluster that an earlier release has restored on a fresh host.
+fn restored_on(number: usize) -> Ancestry {
+    Ancestry { start: Some(day(number).as_second()), ancestors: Vec::new() }
+}
 
 fn day(number: usize) -> Timestamp {
     Timestamp::from_second(1_600_000_000 + 86_400 * i64::try_from(number).unwrap()).unwrap()
@@ -53,6 +60,7 @@ fn archive(host: &Host, number: usize, words: &str) -> (Name, Option<Index>) {
             false => Consistency::Consistent,
         },
         group: words.contains("together").then(|| "pvc-db1".to_owned()),
+        history: Some(History::default()),
     };
     let index = Index {
         cluster_id: name.cluster_id.clone().unwrap(),
@@ -80,6 +88,7 @@ fn retention(keep: usize, existing: &str) -> Retention {
         now: day(100),
         claims: existing.split(' ').map(claim).collect(),
         volumes: bound.map(|word| (format!("pvc-{word}"), day(0))).collect(),
+        histories: Default::default(),
     }
 }
 
@@ -295,9 +304,9 @@ fn only_whole_archives_of_this_clusters_history_count() {
     let [before, own, after] =
         [(&host, 0), (&rehearsal, 2), (&host, 2)].map(|(writer, number)| archive(writer, number, "").0);
     assert!(
-        before.is_of_history(Some(day(1)))
-            && own.is_of_history(Some(day(0)))
-            && !after.is_of_history(Some(day(0)))
+        before.is_of_history(&restored_on(1))
+            && own.is_of_history(&restored_on(0))
+            && !after.is_of_history(&restored_on(0))
     );
 }
 
@@ -346,7 +355,7 @@ fn volumes_of_one_workload_come_from_one_archive_if_it_has_all_consistent() {
     assert_eq!(common(), Some(day(1)));
 
     let earlier_rehearsal = "c_cp1-restored-5f5e1000_20200915T000000.000Z_scheduled-volumes.backup";
-    assert!(!Name::parse(earlier_rehearsal).unwrap().is_of_history(Some(day(50))));
+    assert!(!Name::parse(earlier_rehearsal).unwrap().is_of_history(&restored_on(50)));
 }
 
 #[tokio::test]
@@ -378,7 +387,7 @@ async fn a_bucket_keeps_the_last_copies_and_names_them_to_a_host_without_archive
     let mut directory = directory(&[&fresh]);
     directory.add_bucket(&fresh, &bucket).await.unwrap();
     assert_eq!(directory.best(&database("cp1")).unwrap().archive.created, day(2));
-    assert_eq!(directory.predecessor(&database("cp1")).unwrap().archive.created, day(5));
+    assert_eq!(directory.predecessor(&database("cp1")).unwrap().created, day(5));
 
     // A policy that admits only archives fails no backup.
     store.lock().unwrap().rejected = vec![(Action::Put, (403, "AccessDenied"))];
@@ -407,15 +416,39 @@ fn the_index_and_the_holdings_of_version_1_open() {
 }
 
 #[test]
-fn a_workloads_remaining_volumes_come_from_the_archive_of_its_recovered_ones() {
-    let (_root, [first, second]) = control_planes();
-    let earlier = plant(&second, 1, "db1");
-    let later = plant(&second, 2, "db1");
-    let directory = directory(&[&first, &second]);
+fn a_copy_that_a_recovery_passed_over_is_neither_chosen_nor_counted() {
+    let (_root, [host, _]) = control_planes();
+    for number in 1..4 {
+        plant(&host, number, "db1");
+    }
+    let predecessor = Some(Predecessor { generation: 0, backup: Some(day(1)) });
+    let history = History::default().then(Kind::Recovery, "w2", predecessor, &["w1"]);
+    let recovered = database("w2").with_history(&history);
+    assert_eq!(directory(&[&host]).best(&recovered).unwrap().archive.created, day(1));
 
-    let recovered = |backup: Timestamp| [Volume(database("cp1").recovering("cp2", backup))];
-    let stranded = [database("cp1")];
-    assert_eq!(directory.matching_archive(&stranded, &[]), Some(&later));
-    assert_eq!(directory.matching_archive(&stranded, &recovered(day(1))), Some(&earlier));
-    assert_eq!(directory.matching_archive(&stranded, &recovered(day(0))), None);
+    let retention = Retention { histories: [("pvc-db1".to_owned(), history)].into(), ..retention(1, "db1") };
+    local::prune(&host, &retention, None).unwrap();
+    assert_eq!(days(&host), [1, 3]);
+}
+
+#[test]
+fn a_cluster_knows_the_archives_of_all_its_ancestors_until_it_left_them() {
+    let start = |number| Some(day(number).as_second());
+    let mut ancestry = Ancestry::default();
+    for rebuild in (10..1000).step_by(10) {
+        // The fresh host's clock is behind the archive's.
+        ancestry =
+            Ancestry { start: start(rebuild), ancestors: ancestry.continued(day(rebuild + 1), day(rebuild)) };
+    }
+
+    for (writer, written, expected) in [
+        (None, 5, true),
+        (None, 12, false),
+        (start(10), 21, true),
+        (start(10), 22, false),
+        (start(15), 16, false),
+        (start(990), 2000, true),
+    ] {
+        assert_eq!(ancestry.includes(writer, day(written)), expected, "{writer:?} {written}");
+    }
 }

@@ -61,8 +61,7 @@ impl Survey {
     pub(crate) fn misplaced(&self, volume: &Volume) -> Option<Finding> {
         let home = volume.node().filter(|_| !volume.is_being_reclaimed())?;
         let label = volume.label();
-        let holders =
-            || Vec::from_iter(self.candidates(volume.name()).iter().map(|copy| copy.node.to_owned()));
+        let holders = || Vec::from_iter(self.ranked(volume).iter().map(|entry| entry.copy.node.to_owned()));
 
         let failure = match self.verdict(volume) {
             Verdict::InPlace | Verdict::Unknown | Verdict::Changing => return None,
@@ -74,10 +73,17 @@ impl Survey {
                     adopt = command!("wladm volume adopt {} --node {}", volume.name(), node)
                 ),
             ),
+            Verdict::GivenUp => Failure::new(
+                "VolumeCopyGivenUp",
+                format!(
+                    "the restored PersistentVolume of {label} leads to a copy that was given up since, so its pods wait"
+                ),
+                self.choice(volume),
+            ),
             Verdict::Contested => Failure::new(
                 "VolumeCopiesDiffer",
                 format!(
-                    "{label} has copies on {}, and its pods use that on {home}",
+                    "{label} is reported by {}, and its PersistentVolume names {home}. No records vouch for another copy",
                     comma_separated(holders())
                 ),
                 self.choice(volume),
@@ -85,7 +91,7 @@ impl Survey {
             Verdict::Elsewhere => Failure::new(
                 "VolumeElsewhere",
                 format!(
-                    "the PersistentVolume of {label} names {home}, but data was found on {}, and no records prove it current",
+                    "the PersistentVolume of {label} names {home}, but data is reported by {}, and no records prove it current",
                     comma_separated(holders())
                 ),
                 self.choice(volume),
@@ -97,8 +103,9 @@ impl Survey {
         Some(Finding { impact, nodes: holders(), failure })
     }
 
-    /// Why an archive must not fill the volume unasked: newer data is elsewhere, or may be.
-    pub(crate) fn objection_to_restore(&self, volume: &Volume) -> Option<String> {
+    /// Why an archive must not fill the volume unasked: newer data is elsewhere, or may be. The user has given up the
+    /// `lost` nodes.
+    pub(crate) fn objection_to_restore(&self, volume: &Volume, lost: &[String]) -> Option<String> {
         if !matches!(self.verdict(volume), Verdict::Missing | Verdict::Unknown) {
             return self.misplaced(volume).map(|finding| finding.failure.to_string());
         }
@@ -107,12 +114,15 @@ impl Survey {
         }
 
         // Unless the API was rolled back, it knows of all moves.
-        let is_other = |node: &&String| ![volume.node(), volume.recovered_from()].contains(&Some(node));
+        let is_other = |node: &&String| {
+            ![volume.node(), volume.recovered_from()].contains(&Some(node)) && !lost.contains(node)
+        };
         let mut others = self.reports.keys().filter(|_| volume.is_unverified()).filter(is_other);
         let (node, why) = others.find_map(|node| Some((node, self.silence(node)?)))?;
         Some(format!(
-            "it may have moved since the backup, and the volumes of {node} are unknown ({why}). Remedy: {}",
-            end_silence(node, why)
+            "it may have moved since the backup, and the volumes of {node} are unknown ({why}). Remedy: {}. Or {}",
+            end_silence(node, why),
+            self.use_backup(volume)
         ))
     }
 
@@ -123,18 +133,29 @@ impl Survey {
             || self.holding(home, volume.name()).is_some_and(|holding| holding.live.is_some())
     }
 
+    /// Offers the disks' copies and the backup, and only then the copies that were given up.
     fn choice(&self, volume: &Volume) -> String {
         let name = volume.name();
-        let commands = self.candidates(name).into_iter().map(|Replica { node, .. }| {
-            match self.needs_force(volume, node) {
+        let ranked = self.ranked(volume);
+        let commands = |is_given_up: bool| {
+            let nodes =
+                ranked.iter().filter(|entry| entry.is_given_up == is_given_up).map(|entry| entry.copy.node);
+            let commands = nodes.map(|node| match self.needs_force(volume, node) {
                 true => format!("`{}`", command!("wladm volume adopt {} --node {} --force", name, node)),
                 false => format!("`{}`", command!("wladm volume adopt {} --node {}", name, node)),
-            }
-        });
-        let choice = format!(
-            "check the data in {}, and choose it on a control plane with {}",
-            self.directory.display(),
-            Vec::from_iter(commands).join(" or ")
+            });
+            Some(Vec::from_iter(commands).join(" or ")).filter(|text| !text.is_empty())
+        };
+
+        let mut choice = self.use_backup(volume);
+        if let Some(commands) = commands(false) {
+            let directory = self.directory.display();
+            choice = format!(
+                "check the data in {directory}, and choose it on a control plane with {commands}. Or {choice}"
+            );
+        }
+        choice.extend(
+            commands(true).map(|commands| format!(". To return to data that was given up, run {commands}")),
         );
 
         let home = volume.node().unwrap_or_default();
@@ -144,16 +165,25 @@ impl Survey {
         }
     }
 
+    /// How to fill the volume from an archive whatever the disks have, which they keep.
+    fn use_backup(&self, volume: &Volume) -> String {
+        let home = volume.node().unwrap_or_default();
+        let label = volume.label();
+        if self.reports.get(home).is_some_and(|report| *report != Err(Silence::NotReady)) {
+            return format!("to use a backup, {}", from_archive(&command!("--claim {} --overwrite", label)));
+        }
+
+        let recover = command!("wladm volume recover {} --claim {} --from-backup", home, label);
+        format!("to use its backup, run `{recover}` on a control plane")
+    }
+
     fn departed(&self, volume: &Volume, node: &str) -> Failure {
         let label = volume.label();
         let (why, remedy) = match self.silence(node) {
             Some(why) => (why.to_string(), end_silence(node, why)),
             None => (
                 "it is not in the cluster".to_owned(),
-                format!(
-                    "start {node}, or join it again under its name. If its disk is lost, {}",
-                    from_archive(&command!("--claim {} --overwrite", label))
-                ),
+                format!("start {node}, or join it again under its name. Or {}", self.use_backup(volume)),
             ),
         };
         Failure::new(
@@ -167,17 +197,38 @@ impl Survey {
     fn superseded(&self, volume: &Volume) -> Option<Failure> {
         let claim = volume.claim()?;
         let label = volume.label();
+        let home = volume.node()?;
+        // Unless the API was rolled back, other data under the claim's name is that of an earlier claim.
+        let has_no_data = self.report(home).is_some() && !self.is_hidden(volume);
+        if !has_no_data && !volume.is_unverified() {
+            return None;
+        }
+
         let (name, Replica { node, .. }) = self
             .unclaimed()
             .into_iter()
             .find(|(name, replica)| self.recorded_claim(replica.node, name) == Some(&label))?;
+
+        // Deleting the claim would erase what its node may still have.
+        if !has_no_data {
+            let cause = format!(
+                "the data of {label} on {home} is unknown, and {node} reports {name} for a claim of that name"
+            );
+            let adopt = command!("wladm volume adopt {} --node {} --claim {}-recovered", name, node, label);
+            let remedy = format!(
+                "to look at that data, run `{adopt}` on a control plane. Or {}",
+                self.use_backup(volume)
+            );
+            return Some(Failure::new("VolumeMissing", cause, remedy));
+        }
 
         let cause = format!(
             "the volume of {label} has no data, but {node} has {name}, which a claim of that name has used"
         );
         let remedy = format!(
             "to use that data, scale the claim's workloads to zero. On a control plane, run `{delete}` \
-             and then `{adopt}`. Then create the claim and its pods again",
+             and then `{adopt}`. Then create the claim and its pods again. Or {backup}",
+            backup = self.use_backup(volume),
             delete = command!("wlctl delete pvc {} -n {}", claim.name, claim.namespace),
             adopt = command!("wladm volume adopt {} --node {} --claim {}", name, node, label)
         );
@@ -194,7 +245,7 @@ impl Survey {
             (
                 format!("{home} has no data of {label}"),
                 format!("check that the disk of {home} is mounted"),
-                from_archive(&command!("--claim {}", label)),
+                recover(home),
             )
         } else {
             (

@@ -15,7 +15,7 @@ mod tests;
 mod verdict;
 
 pub(crate) use self::findings::{Finding, Impact};
-pub(crate) use self::survey::{RESPONSE_TIMEOUT, Silence, Survey};
+pub(crate) use self::survey::{RECONNECT_TIMEOUT, RESPONSE_TIMEOUT, Silence, Survey};
 pub(crate) use self::verdict::{Replica, Verdict};
 
 /// A move's work directory is `.move-ID-NAME`, beside the volume.

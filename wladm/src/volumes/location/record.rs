@@ -12,6 +12,7 @@ use tracing::warn;
 
 use crate::files;
 use crate::format::Format;
+use crate::volumes::history::History;
 use crate::volumes::model::Volume;
 
 const DIRECTORY: &str = ".records";
@@ -33,6 +34,9 @@ pub(crate) struct Record {
     /// The move that took this node's copy away from pods, unless the volume has come back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub departure: Option<Departure>,
+    /// As of the arrival of this node's copy. An earlier release's agent drops it.
+    #[serde(skip_serializing_if = "History::is_empty")]
+    pub history: History,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +68,11 @@ impl Claim {
 }
 
 impl Record {
+    /// The generation of this node's copy; `None` if it has arrived without a history.
+    pub(crate) fn generation(&self) -> Option<u32> {
+        (!self.history.is_empty() || self.arrivals.is_empty()).then(|| self.history.generation())
+    }
+
     /// Changes a record durably. A failure is only logged: a volume must be able to leave a full disk, and without the
     /// record a restore merely asks the user.
     pub(crate) fn update(directory: &Path, name: &str, change: impl FnOnce(&mut Self)) {
@@ -101,7 +110,7 @@ impl Record {
             if held.contains(&name) {
                 records.insert(name, record);
             } else if record.departure.is_some() && departures.next().is_some() {
-                records.insert(name, Self { claim: None, ..record });
+                records.insert(name, Self { claim: None, history: History::default(), ..record });
             } else if let Err(error) = files::remove(&path) {
                 warn!("cannot remove the record of a volume that is gone: {error:#}");
             }

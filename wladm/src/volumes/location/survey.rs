@@ -16,11 +16,15 @@ use crate::backups::annotations::annotate;
 use crate::cluster::{self};
 use crate::node::host::Host;
 use crate::terminal::excerpt;
+use crate::volumes::copies::Directory;
+use crate::volumes::history::History;
 use crate::volumes::journal::{Journal, Purpose};
 use crate::volumes::model::Volume;
 
 /// How long a Ready node's agent has for its report.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it has after a restore. A node that is down is no longer Ready by then.
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_CONCURRENT_QUERIES: usize = 32;
 
@@ -36,6 +40,10 @@ pub(crate) struct Survey {
     pub changing: BTreeSet<String>,
     /// The volumes of moves whose outcome is decided, and which a node has yet to complete.
     pub deferred: BTreeSet<String>,
+    /// The histories of the unverified volumes, with what archives know beyond their PersistentVolumes.
+    pub histories: BTreeMap<String, History>,
+    /// Whether a Ready node has not responded, although it may only need longer to find a restored API server.
+    pub has_stragglers: bool,
 }
 
 /// Why it is unknown what a node holds.
@@ -52,7 +60,7 @@ pub(crate) enum Silence {
 impl Survey {
     /// Has all Ready nodes read their disks anew, and waits for them until the timeout.
     pub(crate) async fn take(host: &Host, client: &Client, timeout: Duration) -> Result<Self> {
-        let before = Self::read(host, client).await?;
+        let before = Self::read_objects(host, client).await?;
         let query = format!("{:016x}", rand::random::<u64>());
         let ready = before.reports.iter().filter(|(_, report)| **report != Err(Silence::NotReady));
         let asked = Vec::from_iter(ready.map(|(node, _)| node.clone()));
@@ -72,17 +80,37 @@ impl Survey {
         let deadline = Instant::now() + timeout;
         loop {
             sleep(POLL_INTERVAL).await;
-            let mut survey = Self::read(host, client).await?;
+            let mut survey = Self::read_objects(host, client).await?;
             survey.reports.extend(unasked.clone());
             let is_complete = survey.reports.values().all(|report| *report != Err(Silence::NoResponse));
             if is_complete || Instant::now() >= deadline {
-                return Ok(survey.since(before, &asked));
+                survey.has_stragglers = !is_complete && timeout < RECONNECT_TIMEOUT;
+                return survey.since(before, &asked).with_histories(host, client).await;
             }
         }
     }
 
     /// Uses the reports that the Nodes have. They may be out of a backup, and so are only a reason to look.
     pub(crate) async fn read(host: &Host, client: &Client) -> Result<Self> {
+        Self::read_objects(host, client).await?.with_histories(host, client).await
+    }
+
+    /// The volume's history, as far as control planes have recorded it. No worker's word is in it.
+    pub(crate) fn history(&self, volume: &Volume) -> History {
+        self.histories.get(volume.name()).cloned().unwrap_or_else(|| volume.history())
+    }
+
+    async fn with_histories(mut self, host: &Host, client: &Client) -> Result<Self> {
+        if self.volumes.iter().any(Volume::is_unverified) {
+            let archives = Directory::read(host, client).await?;
+            let unverified = self.volumes.iter().filter(|volume| volume.is_unverified());
+            self.histories =
+                unverified.map(|volume| (volume.name().to_owned(), archives.history(volume))).collect();
+        }
+        Ok(self)
+    }
+
+    async fn read_objects(host: &Host, client: &Client) -> Result<Self> {
         let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
         // A backup's stop changes no disk.
         let mut changing =
@@ -93,7 +121,14 @@ impl Survey {
         let is_new = |name: &&str| volumes.iter().all(|volume| volume.name() != *name);
         changing.extend(nodes.iter().flat_map(ordered_volumes).filter(is_new).map(str::to_owned));
         let reports = nodes.iter().map(|node| (node.name().to_owned(), current_report(node))).collect();
-        Ok(Self { directory: host.volume_directory(), volumes, reports, changing, deferred })
+        Ok(Self {
+            directory: host.volume_directory(),
+            volumes,
+            reports,
+            changing,
+            deferred,
+            ..Self::default()
+        })
     }
 
     pub(crate) fn volume(&self, name: &str) -> Option<&Volume> {

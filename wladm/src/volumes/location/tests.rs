@@ -11,6 +11,7 @@ use super::report::{Contents, Holding, QUERY, REPORT, Report};
 use super::survey::current_report;
 use super::{Impact, Silence, Survey, Verdict, shared};
 use crate::files;
+use crate::volumes::history::{History, Kind};
 use crate::volumes::model::{UNVERIFIED, Volume};
 
 const REPORT_V1: &str = include_str!("../../../testdata/volume-report-v1.json");
@@ -78,7 +79,7 @@ fn only_a_move_that_both_nodes_recorded_is_followed() {
         ("to:w2:1 staged:1, off", "Departed(\"w2\")", "start w2"),
         ("to:w2:1, old", "Departed(\"w2\")", "upgrade w2"),
         ("to:w2:1, removed", "Departed(\"w2\")", "--overwrite"),
-        ("to:w2:1 from:w2:2, to:w1:2 from:w1:1", "Missing", "restore --volumes"),
+        ("to:w2:1 from:w2:2, to:w1:2 from:w1:1", "Missing", "`wladm volume recover w1`"),
         ("none, staged:1", "Missing", "`wlctl delete pvc data -n default`"),
         ("removed, none", "Missing", "`wladm volume recover w1`"),
     ] {
@@ -124,7 +125,7 @@ fn an_archive_fills_a_volume_only_if_no_disk_may_have_newer_data() {
     ] {
         let mut survey = Survey::example(nodes);
         survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();
-        assert_eq!(survey.objection_to_restore(&survey.volumes[0]).is_none(), may_fill, "{nodes}");
+        assert_eq!(survey.objection_to_restore(&survey.volumes[0], &[]).is_none(), may_fill, "{nodes}");
     }
 }
 
@@ -138,8 +139,55 @@ fn the_data_of_a_recreated_claim_comes_before_an_archive() {
         survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
         let remedy = survey.misplaced(&survey.volumes[0]).unwrap().failure.remedy;
 
-        assert_eq!(survey.objection_to_restore(&survey.volumes[0]).is_none(), may_fill, "{nodes}");
+        assert_eq!(survey.objection_to_restore(&survey.volumes[0], &[]).is_none(), may_fill, "{nodes}");
         assert_eq!(remedy.contains("adopt pvc-1 --node w2 --claim default/data`"), !may_fill, "{remedy}");
+    }
+}
+
+#[test]
+fn no_remedy_deletes_a_claim_whose_node_is_only_silent() {
+    for (nodes, is_restored) in
+        [("off, data claimed", false), ("off, data claimed", true), ("old, data claimed", true)]
+    {
+        let mut survey = Survey::example(nodes);
+        let metadata = &mut survey.volumes[0].0["metadata"];
+        metadata["name"] = "pvc-0".into();
+        metadata["labels"][UNVERIFIED] = is_restored.then_some("true").into();
+        survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
+
+        let objection = survey.objection_to_restore(&survey.volumes[0], &[]);
+        assert_eq!(objection.is_some(), is_restored, "{nodes}");
+        assert!(objection.is_none_or(|why| why.contains("backup") && !why.contains("delete")), "{nodes}");
+    }
+}
+
+#[test]
+fn a_copy_that_a_recovery_gave_up_comes_after_all_others() {
+    // The volume was recovered from `lost` to the other node. The remedy has these words in this order.
+    for (nodes, lost, is_restored, expected, remedy) in [
+        ("removed, to:w1:1 staged:1", "w2", false, "Missing", "`wladm volume recover w1`"),
+        ("off, data", "w2", false, "Unknown", ""),
+        ("data, data", "w2", true, "InPlace", ""),
+        ("data, off", "w1", true, "GivenUp", "use a backup, given up, --node w1`"),
+        ("data, data", "w1", true, "GivenUp", "--node w2 --force`, use a backup, given up, --node w1`"),
+        // Nothing vouches for a third node's directory, or for one that an earlier release has moved.
+        ("off, data, data", "w2", false, "Elsewhere", "--node w3, --from-backup, given up, --node w2"),
+        ("removed, data from:w1:1", "w2", false, "Elsewhere", "--node w2, --from-backup"),
+        // An earlier release has adopted the copy again.
+        ("data, none", "w1", false, "InPlace", ""),
+    ] {
+        let mut survey = Survey::example(nodes);
+        let target = if lost == "w1" { "w2" } else { "w1" };
+        let history = History::default().then(Kind::Recovery, target, None, &[lost]);
+        survey.volumes[0] = survey.volumes[0].clone().with_history(&history);
+        survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();
+
+        let volume = &survey.volumes[0];
+        assert_eq!(format!("{:?}", survey.verdict(volume)), expected, "{nodes}");
+        let printed = survey.misplaced(volume).map(|finding| finding.failure.remedy).unwrap_or_default();
+        let rest = remedy.split(", ").try_fold(&*printed, |rest, words| Some(rest.split_once(words)?.1));
+        assert!(rest.is_some() && printed.is_empty() == remedy.is_empty(), "{nodes}: {printed}");
+        assert!(expected != "Missing" || !printed.contains("adopt"), "{printed}");
     }
 }
 

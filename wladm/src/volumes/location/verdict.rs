@@ -3,9 +3,12 @@
 //! The search starts at the node that the PersistentVolume names, and goes on to another only if the first recorded a
 //! move to it, and the other recorded the same move. So no node can take a volume, and none can push one on another.
 
+use jiff::Timestamp;
+
 use super::Survey;
 use super::record::Departure;
 use super::report::{Contents, Holding};
+use crate::volumes::history::{Predecessor, Provenance, Ranked};
 use crate::volumes::model::Volume;
 
 #[derive(Debug, PartialEq)]
@@ -16,6 +19,8 @@ pub(crate) enum Verdict<'a> {
     Proven(Replica<'a>),
     /// The volume's node has a copy, and so has another.
     Contested,
+    /// The records lead to a copy that was given up after the restored backup.
+    GivenUp,
     /// There are copies, but nothing proves one of them current.
     Elsewhere,
     /// The records lead to this node, which is silent or not in the cluster.
@@ -44,9 +49,12 @@ impl Survey {
             return Verdict::Changing;
         }
 
-        let has_rival = |node| !self.rivals(name, node).is_empty();
+        let history = self.history(volume);
+        let counts = |replica: &Replica<'_>| !history.has_given_up(self.provenance(volume, replica.node));
+        let has_rival = |node| self.rivals(name, node).iter().any(counts);
         let is_disputed = has_rival(home) && !volume.is_chosen();
         match self.trace(name, home) {
+            Ok(replica) if !counts(&replica) => Verdict::GivenUp,
             Ok(Replica { node, staged_by: None, .. }) if node == home && is_disputed => Verdict::Contested,
             Ok(Replica { node, staged_by: None, .. }) if node == home => Verdict::InPlace,
             Ok(replica) if has_rival(replica.node) => Verdict::Elsewhere,
@@ -54,7 +62,7 @@ impl Survey {
             Err(_) if is_disputed => Verdict::Elsewhere,
             Err(last) if last == home && self.is_hidden(volume) => Verdict::Unknown,
             Err(last) if self.silence(last).is_some() => Verdict::Departed(last),
-            Err(_) if !self.candidates(name).is_empty() => Verdict::Elsewhere,
+            Err(_) if self.candidates(name).iter().any(counts) => Verdict::Elsewhere,
             Err(last) if last != home && self.report(last).is_none() => Verdict::Departed(last),
             Err(_) => Verdict::Missing,
         }
@@ -66,7 +74,7 @@ impl Survey {
         report.is_some_and(|report| report.is_err() || volume.path().parent() != Some(&self.directory))
     }
 
-    /// The copies that the user can choose from, one for each node, the likeliest first.
+    /// The copies that the user can choose from, one for each node.
     pub(crate) fn candidates(&self, name: &str) -> Vec<Replica<'_>> {
         let home = self.volume(name).and_then(Volume::node);
 
@@ -85,6 +93,32 @@ impl Survey {
             (replica.contents == Contents::Empty, replica.staged_by.is_some(), home == Some(replica.node))
         });
         found
+    }
+
+    /// The [candidates](Self::candidates), the best first.
+    pub(crate) fn ranked(&self, volume: &Volume) -> Vec<Ranked<Replica<'_>>> {
+        let copies = self.candidates(volume.name()).into_iter();
+        let copies = copies.map(|replica| (replica, self.provenance(volume, replica.node)));
+
+        let mut ranked = self.history(volume).rank(Timestamp::MAX, copies);
+        ranked.sort_by_key(|entry| (entry.is_given_up, entry.copy.contents == Contents::Empty));
+        ranked
+    }
+
+    /// What an adoption of the copy on `node` continues, as far as that is known.
+    pub(crate) fn predecessor(&self, volume: &Volume, node: &str) -> Option<Predecessor> {
+        let record = &self.holding(node, volume.name())?.record;
+        // An earlier release's agent leaves a restored copy without a history too.
+        let is_known =
+            !record.history.is_empty() || self.history(volume).has_given_up(self.provenance(volume, node));
+        is_known.then(|| Predecessor { generation: record.history.generation(), backup: None })
+    }
+
+    fn provenance<'a>(&self, volume: &Volume, node: &'a str) -> Provenance<'a> {
+        // An earlier release may have led the volume back to this node, and has recorded no event.
+        let is_settled = volume.node() == Some(node) && (!volume.is_unverified() || volume.is_chosen());
+        let holding = self.holding(node, volume.name()).filter(|_| !is_settled);
+        Provenance::Disk { node, generation: holding.and_then(|holding| holding.record.generation()) }
     }
 
     /// The copies with data that pods could use on other nodes than `node`.

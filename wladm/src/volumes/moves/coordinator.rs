@@ -168,6 +168,9 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
         }
         let old = &journal.volumes[index];
         let mut new = old.relocated(node, &journal.path(node.name(), old));
+        if node.name() == journal.target && old.node() != Some(node.name()) {
+            new = new.with_history(&old.history().moved(&journal.source, &journal.target));
+        }
         new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();
         cluster.replace_volume(present.as_ref(), &new).await?;
     }

@@ -128,6 +128,11 @@ impl<'a> NodeDisk<'a> {
         }
         result?;
 
+        // Outside a move, this is how a node learns that its copy was adopted.
+        if step == Step::Confirm && self.request.ends.is_none() {
+            self.layout.record(|record| record.history = self.request.volume.history());
+        }
+
         if step == Step::Discard && !self.exists(Place::Live)? {
             files::remove(&self.layout.sibling(LOCK_PREFIX))?;
         }
@@ -155,6 +160,11 @@ impl<'a> NodeDisk<'a> {
                 self.layout.record(|record| {
                     record.claim = Claim::of(&self.request.volume).or(record.claim.take());
                     record.arrivals.insert(source.clone(), id);
+                    // The request has the source's PersistentVolume, unless it only sets a rival copy aside.
+                    record.history = match self.request.volume.node() == Some(self.node) {
+                        true => self.request.volume.history(),
+                        false => self.request.volume.history().moved(source, target),
+                    };
                     record.departure = None;
                 })
             }

@@ -239,6 +239,10 @@ impl Mover {
         for volume in &volumes {
             ensure!(!volume.is_terminating(), "the PersistentVolume {} is being deleted", volume.name());
             ensure!(
+                !volume.awaits_verification(),
+                "its data is not verified since the restore: see `wladm volume list`"
+            );
+            ensure!(
                 !is_transient(client, volume).await?,
                 "{} is ephemeral or terminating: stopping its pod would delete it",
                 volume.label()

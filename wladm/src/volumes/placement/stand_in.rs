@@ -87,6 +87,11 @@ impl<'a> StandIn<'a> {
     /// The spec of a pod that may go to any node but the `excluded` ones.
     pub(super) fn spec(&self, excluded: &[&str]) -> Value {
         let mut spec = self.spec.clone();
+        // An empty term would match no node.
+        if excluded.is_empty() {
+            return spec;
+        }
+
         let terms = &mut spec["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"];
         if terms.is_null() {
             *terms = json!([{}]);

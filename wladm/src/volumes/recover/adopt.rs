@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::repair::Repairer;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
+use crate::volumes::history::Kind;
 use crate::volumes::location::record::Claim;
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Silence, Survey};
@@ -64,7 +65,11 @@ impl Adoption {
             volume = Volume(json!(created));
         }
         let volume = volume.patch(client, reservation).await?;
-        repairer.point_at(&volume, replica, Some(&self.node)).await?;
+        let rivals = survey.rivals(name, &self.node);
+        let left = Vec::from_iter(volume.node().into_iter().chain(rivals.iter().map(|rival| rival.node)));
+        let predecessor = survey.predecessor(&volume, &self.node);
+        let history = survey.history(&volume).then(Kind::Adoption, &self.node, predecessor, &left);
+        repairer.point_at(&volume, replica, Some(&self.node), &history).await?;
 
         let notes = Progress::new(timeout);
         let settle = async || {

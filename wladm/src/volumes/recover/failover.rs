@@ -1,4 +1,5 @@
-//! Gives the volumes of a lost host to other nodes, with their data from archives.
+//! Gives the volumes of lost hosts to other nodes, with their data from archives. A node that has only lost its disk
+//! gets its volumes back.
 //!
 //! Each volume goes by itself: the scheduler chooses a node, that node gets the data, the PersistentVolume follows, and
 //! only then are the old pods deleted. Until the PersistentVolume follows, the lost host's copy stays the current one.
@@ -17,15 +18,16 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::repair::Repairer;
-use super::restore::Delivery;
+use super::restore::{Delivery, filled};
 use crate::cluster::{self, eviction};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::backup::Entry;
 use crate::volumes::backup::stop;
+use crate::volumes::history::Kind;
 use crate::volumes::inventory::{Inventory, is_transient, node_of, pods_on, uses, uses_any};
 use crate::volumes::journal::Journal;
-use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
+use crate::volumes::location::{RECONNECT_TIMEOUT, RESPONSE_TIMEOUT, Silence, Survey, Verdict};
 use crate::volumes::model::{UNVERIFIED, Volume};
 use crate::volumes::moves::mover::{Mover, ensure_replaced};
 use crate::volumes::placement::{self, Rehearsal, Trials};
@@ -37,7 +39,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A recovery ends an outage, so it takes precedence over a backup.
 const NO_WAIT: Timeout = Timeout { timeout: 0 };
 
-/// The volumes that a lost host has, or had.
+/// What the user has declared lost.
+pub(crate) struct Loss {
+    /// Each is down or removed, or only its volumes without data are meant.
+    pub nodes: Vec<String>,
+    /// Whether backups also take the place of what other nodes report.
+    pub overrides_disks: bool,
+}
+
+/// The volumes that lost hosts have, or had.
 pub(crate) struct Stranded {
     pub groups: Vec<Group>,
     /// The volumes that no archive may fill, each with the reason.
@@ -53,12 +63,12 @@ pub(crate) struct Group {
     pub recovered: Vec<Volume>,
 }
 
-/// This host's right to recover the volumes of the host `lost`. Its methods block.
+/// This host's right to recover the volumes of lost hosts. Its methods block.
 pub(crate) struct Failover<'a> {
     host: &'a Host,
     client: &'a Client,
     runtime: &'a Handle,
-    lost: &'a str,
+    loss: &'a Loss,
     timeout: Timeout,
     repairer: Repairer<'a>,
     pub transfers: Transfers,
@@ -67,25 +77,64 @@ pub(crate) struct Failover<'a> {
     pods: Vec<Pod>,
 }
 
+impl Loss {
+    /// The nodes of all local volumes, and all that are down. Waits for the restored Nodes of dead hosts to lapse.
+    pub(crate) async fn all_nodes(host: &Host, client: &Client, timeout: Timeout) -> Result<Vec<String>> {
+        let mut progress = Progress::new(timeout);
+        progress.show("Waiting until each node has reported its volumes, or is down");
+        let survey = Survey::take(host, client, RECONNECT_TIMEOUT * 2).await?;
+
+        let homes =
+            survey.volumes.iter().flat_map(|volume| volume.node().into_iter().chain(volume.recovered_from()));
+        let mut nodes = BTreeSet::from_iter(homes.chain(survey.reports.keys().map(String::as_str)));
+        nodes.retain(|node| is_down(&survey, node) || survey.report(node).is_some());
+        Ok(nodes.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Whether the volume's data is lost with one of the nodes.
+    fn includes(&self, survey: &Survey, volume: &Volume) -> bool {
+        let Some(home) = volume.node().filter(|home| self.nodes.iter().any(|node| node == home)) else {
+            return false;
+        };
+        // An unfinished import has no backup, and a command of its own.
+        is_down(survey, home) || survey.verdict(volume) == Verdict::Missing && !volume.is_importing()
+    }
+
+    /// Why an archive must not replace the volume's data: another disk has a copy, which may be newer.
+    pub(super) fn objection(&self, survey: &Survey, volume: &Volume) -> Option<String> {
+        if survey.verdict(volume) == Verdict::Changing || volume.is_terminating() {
+            return Some("it is being moved or deleted: see `wladm volume list`".to_owned());
+        }
+
+        let copies = survey.ranked(volume);
+        let is_resumed = volume
+            .recovery_target()
+            .is_some_and(|target| copies.iter().all(|entry| entry.is_given_up || entry.copy.node == target));
+        if is_resumed || self.overrides_disks {
+            None
+        } else {
+            survey.objection_to_restore(volume, &self.nodes)
+        }
+    }
+}
+
 impl Stranded {
-    /// Fails unless the node `lost` is down or removed.
-    pub(crate) async fn find(host: &Host, client: &Client, lost: &str, timeout: Timeout) -> Result<Self> {
-        ensure_down(client, lost).await?;
-        // The host may have died in the middle of a move.
+    pub(crate) async fn find(host: &Host, client: &Client, loss: &Loss, timeout: Timeout) -> Result<Self> {
+        // A host may have died in the middle of a move.
         if Journal::load(client).await?.is_some_and(|journal| !journal.is_backup_stop()) {
             drop(Mover::open(host, client, timeout).await?);
         }
-
         let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
         let inventory = Inventory::read(client).await?;
 
+        let is_lost = |node: &str| loss.nodes.iter().any(|lost| lost == node) && is_down(&survey, node);
         let mut recovered = inventory.volumes.clone();
-        recovered.retain(|volume| volume.recovered_from() == Some(lost));
+        recovered.retain(|volume| volume.recovered_from().is_some_and(is_lost));
         let mut found = Self { groups: Vec::new(), objections: Vec::new(), recovered };
 
         let mut eligible = BTreeSet::new();
-        for volume in inventory.volumes.iter().filter(|volume| volume.node() == Some(lost)) {
-            match objection(&survey, volume) {
+        for volume in inventory.volumes.iter().filter(|volume| loss.includes(&survey, volume)) {
+            match loss.objection(&survey, volume) {
                 _ if is_transient(client, volume).await? => {}
                 Some(why) => found.objections.push((volume.clone(), why)),
                 None => _ = eligible.insert(volume.name()),
@@ -112,7 +161,7 @@ impl<'a> Failover<'a> {
         host: &'a Host,
         client: &'a Client,
         runtime: &'a Handle,
-        lost: &'a str,
+        loss: &'a Loss,
         timeout: Timeout,
     ) -> Result<Self> {
         let (repairer, transfers) = runtime.block_on(async {
@@ -121,7 +170,7 @@ impl<'a> Failover<'a> {
         })?;
 
         let (volumes, pods) = (Vec::new(), Vec::new());
-        Ok(Self { host, client, runtime, lost, timeout, repairer, transfers, volumes, pods })
+        Ok(Self { host, client, runtime, loss, timeout, repairer, transfers, volumes, pods })
     }
 
     /// Fills the `planned` volume with the `data` of `entry`, on the node `to` or on the scheduler's choice, and returns
@@ -138,14 +187,29 @@ impl<'a> Failover<'a> {
         runtime.block_on(self.await_scheduling())?;
 
         // The user may have taken long to confirm, and the archive to arrive.
-        let volume = runtime.block_on(self.look_again(planned))?;
+        let (survey, volume) = runtime.block_on(self.look_again(planned))?;
+        let lost = volume.node().unwrap_or_default();
+        let was_down = is_down(&survey, lost);
+        let is_in_place = !was_down && to.is_none_or(|to| to == lost);
 
         let mut rejections = Vec::new();
-        let (target, delivery) = loop {
-            let target = runtime.block_on(self.place(&volume, to, &rejections))?;
-            // No pod has used what that node may have from an earlier run, and overwriting only sets it aside.
-            match Delivery::offer(&self.transfers, entry, &volume, &target, true) {
-                Ok(delivery) => break (target, delivery.context("the node declined the data")?),
+        let (target, history, delivery) = loop {
+            let target = match is_in_place {
+                true => lost.to_owned(),
+                false => runtime.block_on(self.place(&volume, to, &rejections))?,
+            };
+            let history = filled(&survey, &volume, Kind::Recovery, &target, entry, backup);
+
+            // No pod has used what another node may have from an earlier run, and overwriting only sets it aside.
+            match Delivery::offer(
+                &self.transfers,
+                entry,
+                &volume.clone().with_history(&history),
+                &target,
+                !is_in_place,
+            ) {
+                Ok(delivery) => break (target, history, delivery.context("its node has data for it now")?),
+                Err(error) if is_in_place => return Err(error),
                 Err(error) => rejections.push((target, format!("{error:#}"))),
             }
         };
@@ -156,29 +220,32 @@ impl<'a> Failover<'a> {
         delivery.send(data)?;
 
         runtime.block_on(async {
+            if was_down {
+                ensure_down(self.client, lost).await.context("its own data stays in use")?;
+            }
+            let unverified =
+                Volume(json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).with_history(&history);
+            let recorded = volume.patch(self.client, unverified.0).await?;
+            Journal::abandon_deferred(self.client, &recorded).await?;
+
+            if is_in_place {
+                recorded.patch(self.client, Volume::unheld()).await?;
+                return self.await_pods_of(&recorded).await;
+            }
             stop::make_way(self.host, self.client, NO_WAIT).await?;
-            ensure_down(self.client, self.lost).await.context("its own data stays in use")?;
-            let volume =
-                volume.patch(self.client, json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).await?;
-            Journal::abandon_deferred(self.client, &volume).await?;
-            self.repairer.relocate(&volume, &target).await?;
-            self.release_pods(&volume).await
+            self.repairer.relocate(&recorded, &target).await?;
+            self.release_pods(&recorded, lost).await
         })?;
         Ok(target)
     }
 
-    /// Deletes the pods that the lost host has for a recovered volume, and notes all its pods for [`Self::finish`].
-    pub(crate) async fn release_pods(&mut self, volume: &Volume) -> Result<()> {
-        let pods = self.client.api::<Pod>();
-        for pod in self.pods_of(volume).await? {
-            if self.pods.iter().all(|known| (known.uid(), known.key()) != (pod.uid(), pod.key())) {
-                self.pods.push(pod);
-            }
-        }
-        self.volumes.push(volume.clone());
+    /// Deletes the pods that the node `lost` has for a recovered volume.
+    pub(crate) async fn release_pods(&mut self, volume: &Volume, lost: &str) -> Result<()> {
+        self.await_pods_of(volume).await?;
 
+        let pods = self.client.api::<Pod>();
         // No kubelet will confirm the deletion, and the user has said that nothing runs there.
-        for pod in pods_on(self.client, self.lost, std::slice::from_ref(volume)).await? {
+        for pod in pods_on(self.client, lost, std::slice::from_ref(volume)).await? {
             let preconditions =
                 Some(Preconditions { uid: Some(pod.uid().to_owned()), resource_version: None });
             let options =
@@ -196,12 +263,11 @@ impl<'a> Failover<'a> {
     /// Waits until the workloads of the recovered volumes are ready, except those that need another of the lost host's.
     /// Returns whether there were any.
     pub(crate) fn finish(self) -> Result<bool> {
-        let Self { client, runtime, lost, timeout, repairer, transfers, volumes, mut pods, .. } = self;
+        let Self { host, client, runtime, loss, timeout, repairer, transfers, volumes, mut pods, .. } = self;
         drop((repairer, transfers));
 
         runtime.block_on(async {
-            let mut left = Volume::list(client).await?;
-            left.retain(|volume| volume.node() == Some(lost));
+            let left = left_behind(host, client, loss).await?;
             pods.retain(|pod| pod.controller().is_some() && !uses_any(pod, &left));
             if pods.is_empty() {
                 return Ok(false);
@@ -216,18 +282,29 @@ impl<'a> Failover<'a> {
         })
     }
 
-    /// The volume as it is now, if an archive may still fill it.
-    async fn look_again(&self, planned: &Volume) -> Result<Volume> {
-        ensure_down(self.client, self.lost).await?;
-        let survey = Survey::take(self.host, self.client, RESPONSE_TIMEOUT).await?;
+    /// Notes a recovered volume and its pods for [`Self::finish`].
+    async fn await_pods_of(&mut self, volume: &Volume) -> Result<()> {
+        for pod in self.pods_of(volume).await? {
+            if self.pods.iter().all(|known| (known.uid(), known.key()) != (pod.uid(), pod.key())) {
+                self.pods.push(pod);
+            }
+        }
+        self.volumes.push(volume.clone());
+        Ok(())
+    }
 
+    /// The disks and the volume as they are now, if an archive may still fill it.
+    async fn look_again(&self, planned: &Volume) -> Result<(Survey, Volume)> {
+        let survey = Survey::take(self.host, self.client, RESPONSE_TIMEOUT).await?;
         let present = survey.volume(planned.name()).filter(|volume| {
             volume.uid() == planned.uid() && volume.claim() == planned.claim() && !volume.is_being_reclaimed()
         });
-        let volume = present.context("it has changed meanwhile: run the command again")?;
-        match objection(&survey, volume) {
+        let volume = present.context("it has changed meanwhile: run the command again")?.clone();
+
+        ensure!(self.loss.includes(&survey, &volume), "its node is back, and its own data stays in use");
+        match self.loss.objection(&survey, &volume) {
             Some(why) => bail!(why),
-            None => Ok(volume.clone()),
+            None => Ok((survey, volume)),
         }
     }
 
@@ -238,7 +315,8 @@ impl<'a> Failover<'a> {
         to: Option<&str>,
         rejections: &[(String, String)],
     ) -> Result<String> {
-        let Self { host, client, lost, timeout, .. } = *self;
+        let Self { host, client, timeout, .. } = *self;
+        let lost = volume.node().unwrap_or_default();
         stop::make_way(host, client, NO_WAIT).await?;
         let inventory = Inventory::read(client).await?;
         let group = inventory.group(volume);
@@ -257,15 +335,14 @@ impl<'a> Failover<'a> {
     /// another replica, so the timeout is no failure.
     async fn await_scheduling(&self) -> Result<()> {
         let Some(last) = self.volumes.last() else { return Ok(()) };
-        let mut left = Volume::list(self.client).await?;
-        left.retain(|volume| volume.node() == Some(self.lost));
+        let left = left_behind(self.host, self.client, self.loss).await?;
         if !self.pods.iter().any(|pod| uses(pod, last) && pod.controller().is_some() && !uses_any(pod, &left))
         {
             return Ok(());
         }
 
         let started = Instant::now();
-        let is_placed = |pod: &Pod| node_of(pod).is_some_and(|node| node != self.lost);
+        let is_placed = |pod: &Pod| node_of(pod).is_some() && !pod.is_terminating();
         while !self.pods_of(last).await?.iter().any(is_placed) && started.elapsed() < SCHEDULING_TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -281,7 +358,7 @@ impl<'a> Failover<'a> {
     }
 }
 
-async fn ensure_down(client: &Client, name: &str) -> Result<()> {
+pub(crate) async fn ensure_down(client: &Client, name: &str) -> Result<()> {
     let node = client.api::<Node>().get(&Key::new("", name)).await?;
     ensure!(
         !node.as_ref().is_some_and(cluster::is_ready),
@@ -291,14 +368,12 @@ async fn ensure_down(client: &Client, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Why an archive must not replace the volume's data: another disk has a copy, which may be newer.
-pub(super) fn objection(survey: &Survey, volume: &Volume) -> Option<String> {
-    if survey.verdict(volume) == Verdict::Changing || volume.is_terminating() {
-        return Some("it is being moved or deleted: see `wladm volume list`".to_owned());
-    }
+fn is_down(survey: &Survey, node: &str) -> bool {
+    survey.reports.get(node).is_none_or(|report| *report == Err(Silence::NotReady))
+}
 
-    let copies = survey.candidates(volume.name());
-    let is_resumed =
-        volume.recovery_target().is_some_and(|target| copies.iter().all(|copy| copy.node == target));
-    if is_resumed { None } else { survey.objection_to_restore(volume) }
+/// The lost volumes that are not recovered yet.
+async fn left_behind(host: &Host, client: &Client, loss: &Loss) -> Result<Vec<Volume>> {
+    let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
+    Ok(survey.volumes.iter().filter(|volume| loss.includes(&survey, volume)).cloned().collect())
 }

@@ -2,21 +2,22 @@
 //! here deletes data.
 
 use std::fs::File;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use client::{Client, Key, ListOptions, Object};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
+use sha2::{Digest, Sha256};
 
 use crate::cluster::eviction;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
+use crate::volumes::history::History;
 use crate::volumes::inventory::{node_of, uses};
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::location::report::Contents;
-use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Survey, Verdict};
+use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Silence, Survey, Verdict};
 use crate::volumes::locks;
 use crate::volumes::model::{RECOVERED_FROM, REPRIEVED, UNVERIFIED, Volume};
 use crate::volumes::moves::protocol::{Ends, Operation, Request, call};
@@ -44,6 +45,8 @@ pub(super) enum Action<'a> {
     Follow(Replica<'a>),
     /// Ends the verification of a volume that is in its place.
     Settle,
+    /// Lets the pods of a restored volume start, since its node cannot report it.
+    Unhold,
     /// Lets a deletion that a restore has held back go on, since the data is gone.
     Release,
 }
@@ -77,8 +80,15 @@ pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Actio
         // Settling sets the lost host's copy aside, which takes both nodes, unless that host has been removed.
         Verdict::Unknown if volume.recovered_from().is_some() => None,
         _ if volume.recovered_from().is_some_and(|lost| survey.silence(lost).is_some()) => None,
+        // A node that is late may have the volume's newer data.
+        _ if volume.awaits_verification() && survey.has_stragglers && !volume.is_chosen() => None,
         Verdict::InPlace if volume.is_unverified() => Some(Action::Settle),
         Verdict::Unknown if volume.is_unverified() && volume.is_chosen() => Some(Action::Settle),
+        Verdict::Unknown
+            if volume.awaits_verification() && survey.silence(volume.node()?) != Some(&Silence::NotReady) =>
+        {
+            Some(Action::Unhold)
+        }
         Verdict::Missing if volume.is_reprieved() && survey.report(volume.node()?).is_some() => {
             Some(Action::Release)
         }
@@ -119,7 +129,7 @@ impl<'a> Repairer<'a> {
         match action(survey, volume) {
             None => Ok(()),
             Some(Action::Follow(replica)) => {
-                self.point_at(volume, replica, None).await?;
+                self.point_at(volume, replica, None, &caught_up(survey, volume, replica.node)).await?;
                 notify(&format!(
                     "{} is on {}, as the nodes' records of its move prove.",
                     volume.label(),
@@ -128,6 +138,7 @@ impl<'a> Repairer<'a> {
                 Ok(())
             }
             Some(Action::Settle) => self.settle(survey, volume, notify).await,
+            Some(Action::Unhold) => volume.patch(self.client, Volume::unheld()).await.map(drop),
             Some(Action::Release) => {
                 let patch = json!({
                     "metadata": {"annotations": {REPRIEVED: null}},
@@ -144,6 +155,7 @@ impl<'a> Repairer<'a> {
         volume: &Volume,
         replica: Replica<'_>,
         chosen: Option<&str>,
+        history: &History,
     ) -> Result<()> {
         self.yield_to_commands(volume, replica.node).await?;
         if chosen.is_some() {
@@ -151,7 +163,8 @@ impl<'a> Repairer<'a> {
         }
 
         // First, so that an agent goes on if this process dies.
-        let volume = volume.patch(self.client, Volume::unverified(chosen)).await?;
+        let volume =
+            volume.patch(self.client, Volume(Volume::unverified(chosen)).with_history(history).0).await?;
         self.install(&volume, replica).await?;
         if volume.node() == Some(replica.node) && !volume.is_terminating() {
             return Ok(());
@@ -241,11 +254,20 @@ impl<'a> Repairer<'a> {
 
     async fn settle(&self, survey: &Survey, volume: &Volume, notify: impl Fn(&str)) -> Result<()> {
         let home = volume.node().unwrap_or_default();
+        self.yield_to_commands(volume, home).await?;
+
+        // The pods need not wait for another node to set its copy aside.
+        let history = caught_up(survey, volume, home);
+        let patch = if volume.awaits_verification() { Volume::unheld() } else { json!({}) };
+        let volume = &volume.patch(self.client, Volume(patch).with_history(&history).0).await?;
         self.replace_stranded_pods(volume, notify).await?;
 
         // The copies that the user has decided against are fenced as in a move, so a later restore follows the choice.
         let own = survey.candidates(volume.name()).into_iter().find(|replica| replica.node == home);
         if let Some(own) = own {
+            if survey.holding(home, volume.name()).is_some_and(|holding| holding.record.history != history) {
+                self.steps(volume, own, 0, None, &[Step::Confirm]).await?;
+            }
             for rival in survey.rivals(volume.name(), home) {
                 let ends = Ends { source: rival.node.to_owned(), target: home.to_owned() };
                 let id = choice_id(volume);
@@ -294,9 +316,17 @@ impl<'a> Repairer<'a> {
     }
 }
 
+/// The history of a volume whose data is on `node`, which knows of the moves that a restore has rolled back.
+fn caught_up(survey: &Survey, volume: &Volume, node: &str) -> History {
+    let history = survey.history(volume);
+    match survey.holding(node, volume.name()) {
+        Some(holding) => history.caught_up_with(&holding.record.history),
+        None => history,
+    }
+}
+
 /// The same for each attempt and each control plane, so that they share one work directory.
 fn choice_id(volume: &Volume) -> u32 {
-    let mut hasher = DefaultHasher::new();
-    volume.uid().hash(&mut hasher);
-    hasher.finish() as u32
+    let digest = Sha256::digest(volume.uid());
+    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }

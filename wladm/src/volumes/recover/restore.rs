@@ -1,12 +1,14 @@
 //! `wladm restore --volumes`: sends each volume to its claim's node, and points a moved PersistentVolume there.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, PatchKind, Target};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::plan::{Home, VolumeArgs};
 use crate::backups::archive::Archive;
@@ -14,6 +16,7 @@ use crate::suggestion::suggest;
 use crate::terminal::excerpt;
 use crate::volumes::backup::{Consistency, Entry, Outcome, describe, entries, read_sections};
 use crate::volumes::demand::Demand;
+use crate::volumes::history::{History, Kind, Predecessor};
 use crate::volumes::journal::Journal;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::Volume;
@@ -42,10 +45,11 @@ pub(crate) fn restore_all(transfers: Transfers, archive: &Archive, args: &Volume
         let Some(entry) = entries.get(index).filter(|entry| args.selects(entry.volume())) else {
             return;
         };
-        let result = restore(&transfers, entry, data, args, &survey).unwrap_or_else(|error| {
-            failures += 1;
-            format!("NOT RESTORED: {error:#}")
-        });
+        let result = restore(&transfers, archive.manifest.created, entry, data, args, &survey)
+            .unwrap_or_else(|error| {
+                failures += 1;
+                format!("NOT RESTORED: {error:#}")
+            });
         suggest!("{}: {}", entry.volume().label(), process::terminal::escape_line(&result));
     })?;
     ensure!(failures == 0, "{failures} of the volumes could not be restored");
@@ -54,6 +58,7 @@ pub(crate) fn restore_all(transfers: Transfers, archive: &Archive, args: &Volume
 
 fn restore(
     transfers: &Transfers,
+    backup: Timestamp,
     entry: &Entry,
     data: &mut dyn Read,
     args: &VolumeArgs,
@@ -79,7 +84,9 @@ fn restore(
         verdict != Verdict::Changing && !has_changed,
         "it is being moved or created: run the command again"
     );
-    let objection = survey.objection_to_restore(&volume);
+    let objection = survey.objection_to_restore(&volume, &[]);
+    let history = filled(survey, &volume, Kind::Restore, node, entry, backup);
+    let volume = volume.clone().with_history(&history);
 
     let Some(delivery) = Delivery::offer(transfers, entry, &volume, node, args.overwrite)? else {
         let why = format!("{node} has data for it, which --overwrite replaces");
@@ -101,11 +108,13 @@ fn restore(
         let recreated = runtime.block_on(recreate(&client, &volume, node, &path));
         recreated.context("cannot move the PersistentVolume; run the command again with --overwrite")?;
     }
-    if node != current || objection.is_some() {
-        let key = Key::new("", volume.name());
-        let choice = Volume::unverified(Some(node));
-        runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &choice))?;
-    }
+
+    let is_choice = node != current || objection.is_some() || volume.is_unverified();
+    let patch =
+        Volume(if is_choice { Volume::unverified(Some(node)) } else { json!({}) }).with_history(&history);
+    let key = Key::new("", volume.name());
+    runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &patch.0))?;
+
     if volume.is_sized() {
         result += "; its next pod waits until the kubelet has copied it into an image of the claim's size";
     }
@@ -114,6 +123,25 @@ fn restore(
     }
     result.extend(replaced.map(|path| format!("; the earlier data is in {}", path.display())));
     Ok(result + &inconsistency(entry))
+}
+
+/// The volume's history once `node` has the copy of `entry`, from the archive of the time `backup`.
+pub(super) fn filled(
+    survey: &Survey,
+    volume: &Volume,
+    kind: Kind,
+    node: &str,
+    entry: &Entry,
+    backup: Timestamp,
+) -> History {
+    let saved = Some(entry.volume()).filter(|saved| saved.name() == volume.name()).map(Volume::history);
+    let predecessor =
+        saved.as_ref().map(|saved| Predecessor { generation: saved.generation(), backup: Some(backup) });
+
+    let rivals = survey.candidates(volume.name());
+    let left = BTreeSet::from_iter(volume.node().into_iter().chain(rivals.iter().map(|rival| rival.node)));
+    let history = survey.history(volume).caught_up_with(&saved.unwrap_or_default());
+    history.then(kind, node, predecessor, &Vec::from_iter(left))
 }
 
 /// What to append to the report of a restored copy: a warning if it may be inconsistent.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::local_volume::MOVING_TO;
+use api::local_volume::Hold;
 use client::{Client, Key, Object};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ use crate::volumes::objects;
 use crate::volumes::transfer::Transfers;
 
 /// How long agents have to find the restored API server. The control plane's agent sees to those that come later.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_TIMEOUT: Timeout = Timeout { timeout: 60 };
 const DYNAMIC_ADMISSION: &str =
     "MutatingAdmissionPolicy,MutatingAdmissionWebhook,ValidatingAdmissionPolicy,ValidatingAdmissionWebhook";
@@ -87,7 +87,7 @@ pub(crate) async fn report(host: &Host) {
     let compare = async {
         let client = host.connect().await?;
         let timeout =
-            if Volume::list(&client).await?.is_empty() { RESPONSE_TIMEOUT } else { RECONNECT_TIMEOUT };
+            if Volume::list(&client).await?.is_empty() { RESPONSE_TIMEOUT } else { FIRST_REPORT_TIMEOUT };
         let repairer = Repairer::wait(host, &client, &mut Progress::new(LOCK_TIMEOUT)).await?;
         let survey = repairer.run(timeout, |line| println!("{line}")).await?;
         if survey.volumes.iter().any(|volume| volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete") {
@@ -117,7 +117,7 @@ pub(crate) async fn restore_volumes(
 ) -> Result<()> {
     let client = host.connect().await?;
     let repairer = Repairer::wait(host, &client, &mut Progress::new(timeout)).await?;
-    repairer.run(RECONNECT_TIMEOUT, |line| println!("{line}")).await?;
+    repairer.run(FIRST_REPORT_TIMEOUT, |line| println!("{line}")).await?;
 
     let transfers = Transfers::new(host, client.clone(), Duration::from_secs(timeout.timeout));
     let restored = detached(move || restore::restore_all(transfers, &archive, &selection)).await;
@@ -145,7 +145,11 @@ async fn mark_all(client: &Client) -> Result<()> {
 /// The patch for a restored volume. A deletion that was under way may have been called off since, so it is held back.
 pub(super) fn marks(volume: &Volume, claim: &Value, namespace: Option<&Namespace>) -> Value {
     let mut patch = if volume.node().is_some() { Volume::unverified(None) } else { json!({}) };
-    patch["metadata"]["annotations"][MOVING_TO] = Value::Null;
+    // The node's copy may have been given up since the backup, so new pods wait until the disks are compared.
+    let hold = volume.node().map_or_else(Volume::unheld, |node| Volume::held(Hold::Restore, node));
+    for (name, value) in hold["metadata"]["annotations"].as_object().into_iter().flatten() {
+        patch["metadata"]["annotations"][name] = value.clone();
+    }
 
     let spec = &volume.0["spec"];
     let owner = &spec["claimRef"]["uid"];

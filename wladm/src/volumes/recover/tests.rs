@@ -8,13 +8,14 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::adopt::Adoption;
-use super::failover::objection;
+use super::failover::Loss;
 use super::repair::{Action, action};
 use super::restored::{isolated, marks};
 use crate::cluster::record::named;
 use crate::files;
 use crate::node::Service;
 use crate::node::host::Host;
+use crate::volumes::history::History;
 use crate::volumes::location::report::Report;
 use crate::volumes::location::{Silence, Survey, Verdict};
 use crate::volumes::model::{REPRIEVED, Volume};
@@ -84,7 +85,7 @@ fn any_earlier_backup_leads_to_the_current_copy_after_each_step() {
                 id,
                 path: host.volume_directory().join(name),
                 ends: Some(ends.clone()),
-                ..Request::new(&volume(name, host), Operation::Step(step))
+                ..Request::new(&volume(name, &hosts[source]), Operation::Step(step))
             };
             let disk = NodeDisk::open(host, &request).unwrap();
             disk.step(step).unwrap();
@@ -92,6 +93,8 @@ fn any_earlier_backup_leads_to_the_current_copy_after_each_step() {
                 files::write_public(&disk.path(Place::Staged).join("rows"), "").unwrap();
             }
             if step == Step::Confirm {
+                let record = &Report::scan(&host.volume_directory()).unwrap().volumes[name].record;
+                assert_eq!(record.history, History::default().moved(&ends.source, &ends.target));
                 current = target;
                 homes.push(target);
             }
@@ -200,7 +203,9 @@ fn a_backup_replaces_a_lost_hosts_volume_unless_another_disk_has_it() {
             .unwrap_or_default();
         annotate(volume, &patch);
         assert_eq!(
-            objection(&survey, &survey.volumes[0]).is_none(),
+            Loss { nodes: vec!["w1".to_owned()], overrides_disks: false }
+                .objection(&survey, &survey.volumes[0])
+                .is_none(),
             may_recover,
             "{nodes} {earlier_target:?}"
         );
@@ -224,5 +229,24 @@ fn a_recovered_volume_settles_once_its_lost_host_is_back_or_removed() {
 
         survey.reports.insert("w2".to_owned(), Err(Silence::NoResponse));
         assert_eq!(action(&survey, &survey.volumes[0]), None, "{nodes}");
+    }
+}
+
+#[test]
+fn the_pods_of_a_restored_volume_wait_until_no_node_is_known_to_have_newer_data() {
+    for (nodes, has_stragglers, expected) in [
+        ("data, none", false, Some(Action::Settle)),
+        ("data, off", false, Some(Action::Settle)),
+        ("data, off", true, None),
+        ("data, data", false, None),
+        ("off, none", false, None),
+        ("old, none", false, Some(Action::Unhold)),
+    ] {
+        let mut survey = Survey { has_stragglers, ..Survey::example(nodes) };
+        let patch = marks(&survey.volumes[0], &Value::Null, None);
+        annotate(&mut survey.volumes[0], &patch);
+
+        assert!(survey.volumes[0].awaits_verification());
+        assert_eq!(action(&survey, &survey.volumes[0]), expected, "{nodes}");
     }
 }

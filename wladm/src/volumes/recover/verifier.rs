@@ -11,9 +11,9 @@ use tracing::info;
 use super::repair::{self, Repairer};
 use crate::backups::blocking::detached;
 use crate::task::HostWatch;
-use crate::volumes::location::{RESPONSE_TIMEOUT, Survey};
+use crate::volumes::location::{RECONNECT_TIMEOUT, RESPONSE_TIMEOUT, Survey};
 use crate::volumes::locks;
-use crate::volumes::model::UNVERIFIED;
+use crate::volumes::model::{UNVERIFIED, Volume};
 
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -25,11 +25,14 @@ pub(crate) async fn run(client: Client, current: HostWatch) -> Result<()> {
 
     while !client.list(&volumes, &options).await?.items.is_empty() {
         let host = current.borrow().clone();
-        if locks::moves().is_ok() && repair::has_work(&Survey::read(&host, &client).await?) {
+        let survey = Survey::read(&host, &client).await?;
+        if locks::moves().is_ok() && repair::has_work(&survey) {
+            let is_restored = survey.volumes.iter().any(Volume::awaits_verification);
+            let timeout = if is_restored { RECONNECT_TIMEOUT } else { RESPONSE_TIMEOUT };
             let repair = async move || {
                 let client = host.connect().await?;
                 let repairer = Repairer::in_background(&host, &client);
-                repairer.run(RESPONSE_TIMEOUT, |line| info!("{line}")).await.map(drop)
+                repairer.run(timeout, |line| info!("{line}")).await.map(drop)
             };
             detached(move || crate::block_on(repair())).await?;
         }

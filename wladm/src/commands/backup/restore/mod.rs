@@ -12,7 +12,7 @@ use clap::{ArgGroup, Args};
 use jiff::{SignedDuration, Timestamp};
 use process::terminal::built;
 
-use super::source::SourceArgs;
+use super::source::{SourceArgs, as_s3_url};
 use crate::backups::archive::Archive;
 use crate::backups::encryption::Identities;
 use crate::backups::save::PartialArchive;
@@ -307,10 +307,17 @@ async fn report(
     }
 
     restored::report(host).await;
-    if archive.manifest.has_volumes {
+    let is_in_bucket = host.cluster.config.backup.s3.is_some() && as_s3_url(&archive.path).is_some();
+    let has_schedule = host.cluster.config.backup.volumes.is_some();
+    if archive.manifest.has_volumes || is_in_bucket && has_schedule {
+        // The bucket may have better copies than this archive.
+        let flags = match is_in_bucket {
+            true => source.flags(),
+            false => command!("--archive {} {}", archive.path.display(), built(&source.flags())),
+        };
         println!(
-            "\nVolumes keep their present data. To fill those that have none, run this once their nodes have joined:"
+            "\nVolumes keep their present data. Once the surviving nodes have joined, this recovers those that have none:"
         );
-        suggest!("  {}", command!("wladm restore --volumes {}", built(&source.arguments_for(&archive.path))));
+        suggest!("  {}", command!("wladm volume recover --all {}", built(&flags)));
     }
 }

@@ -86,7 +86,7 @@ impl RestorePlan {
     }
 
     async fn replace_data(&mut self, progress: &mut Progress) -> Result<()> {
-        let Self { host, journal, .. } = self;
+        let Self { host, journal, archive, .. } = self;
         let data = DataDirectory::of(host);
         journal.record_stage(journal.stage, host)?;
         // Uninstalled, not only stopped: a reboot must not start it on half of the data.
@@ -100,7 +100,11 @@ impl RestorePlan {
         // The old data and keys are the proof that this host was a member.
         if journal.stage == Stage::Started {
             let mut local = LocalHistory::of(host);
-            local.begin_restore(host, &journal.former, Timestamp::now());
+            let now = Timestamp::now();
+            local.begin_restore(host, &journal.former, now);
+            if local.lineage.fresh_start == Some(now) {
+                local.lineage.ancestors = archive.ancestry().continued(archive.manifest.created, now);
+            }
             local.save(host)?;
         }
 
