@@ -136,6 +136,8 @@ Use the copy on w2, where a restore has left the choice open
 wladm volume adopt shop/data-postgres-0 --node w2
 Bring back the volumes of w1, whose host is lost, from their backups
 wladm volume recover w1
+Bring back all lost volumes, after a restore of the cluster on a fresh host
+wladm volume recover --all
 Fill a claim that the manifests will create, from an archive
 wladm volume import shop/data-postgres-0 --from data.tar --node w1 --size 5Gi
 Write a plan for the move from k3s into the directory migration

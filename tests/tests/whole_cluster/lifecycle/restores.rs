@@ -203,8 +203,8 @@ impl Admin<'_> {
                 {
                     self.hosts.run(&self.wladm(worker, arguments))?;
                 }
-            } else if arguments.starts_with("restore --volumes") {
-                self.printed_volume_restore = Some(arguments.to_owned());
+            } else if arguments.starts_with("volume recover") {
+                self.printed_volume_restore = Some(format!("{arguments} --yes"));
             }
         }
 
