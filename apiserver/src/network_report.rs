@@ -21,10 +21,10 @@ pub(crate) const KIND: &str = "Report";
 /// The name of the built-in ingress's namespace and Service.
 const INGRESS: &str = "windlass-ingress";
 /// The annotation of that namespace that lists the pods for which the ingress passes in NetworkPolicies.
-const POLICY_PEERS: &str = "windlass.dev/network-policy-peers";
+const POLICY_PEERS: &str = defaults::key::NETWORK_POLICY_PEERS;
 /// The annotation in which a node's agent lists the load-balancer addresses on its interfaces.
-const HELD_ADDRESSES: &str = "windlass.dev/held-addresses";
-const LOAD_BALANCER_CLASS: &str = "windlass.dev/load-balancer";
+const HELD_ADDRESSES: &str = defaults::key::HELD_ADDRESSES;
+const LOAD_BALANCER_CLASS: &str = defaults::key::LOAD_BALANCER_CLASS;
 
 /// Whether objects of this resource have a report.
 pub(crate) fn is_offered(resource: &Resource) -> bool {

@@ -16,7 +16,7 @@ const NODE_PORT_RANGE: RangeInclusive<u16> = 30_000..=32_767;
 /// that binds the wildcard address, whichever starts first.
 pub(crate) const DNS_LISTEN_PORT: u16 = defaults::port::DNS;
 /// The annotation of a Node with its [`IngressPorts`].
-pub(crate) const INGRESS_PORTS_ANNOTATION: &str = "windlass.dev/ingress-ports";
+pub(crate) const INGRESS_PORTS_ANNOTATION: &str = defaults::key::INGRESS_PORTS;
 
 /// The flags that name what Services and host ports may not use.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
-pub(crate) const ANNOTATION: &str = "windlass.dev/held-addresses";
+pub(crate) const ANNOTATION: &str = defaults::key::HELD_ADDRESSES;
 /// The most subnets that a node publishes.
 pub(crate) const MAX_SUBNETS: usize = 32;
 const PREFIX: &str = "subnets=";

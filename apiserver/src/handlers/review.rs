@@ -82,7 +82,7 @@ async fn access(
         },
     };
     // A kubelet verifies certificates itself. Windlass's sends the one that it saw, and matches the reason below.
-    let certificate = user.extra.remove("windlass.dev/client-certificate").and_then(|mut all| all.pop());
+    let certificate = user.extra.remove(defaults::key::CLIENT_CERTIFICATE).and_then(|mut all| all.pop());
     let is_from_kubelet = matches!(review, Review::Access) && request.user.is_in("system:nodes");
     if is_from_kubelet
         && handlers.authenticator.revocations.covers_kubelet_client(&user.name, certificate.as_deref())

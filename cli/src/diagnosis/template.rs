@@ -7,7 +7,7 @@ use super::facts::{Facts, Fetched};
 use super::finding::{Cause, Finding, quote_condition};
 use crate::lookup::{Lookup, selector};
 
-const TEMPLATES_LABEL: &str = "federation.windlass.dev/templates";
+const TEMPLATES_LABEL: &str = defaults::key::federation::TEMPLATES;
 pub(super) const PLACEMENT: &str = "Placement.federation.windlass.dev";
 const POLICY: &str = "PlacementPolicy.federation.windlass.dev";
 /// Placement names longer than this may have been truncated.
@@ -33,7 +33,7 @@ pub(super) fn examine(facts: &Facts, object: &Value) -> Option<Finding> {
     let namespace = facts.get_if_allowed("Namespace", "", object.namespace())?;
     if namespace["metadata"]["labels"][TEMPLATES_LABEL] != "true"
         || kind == "HorizontalPodAutoscaler.autoscaling"
-        || object["metadata"]["annotations"]["federation.windlass.dev/hub-only"] == "true"
+        || object["metadata"]["annotations"][defaults::key::federation::HUB_ONLY] == "true"
         || kind.ends_with(".federation.windlass.dev")
     {
         return None;

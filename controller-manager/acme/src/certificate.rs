@@ -17,7 +17,7 @@ pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "wi
 /// The annotation that names the issuing CA.
 const DIRECTORY: &str = "windlass.dev/acme-directory";
 /// The annotation that says why the certificate is not renewed. `wladm status` reports it.
-pub(crate) const RENEWAL_ERROR: &str = "windlass.dev/acme-error";
+pub(crate) const RENEWAL_ERROR: &str = defaults::key::ACME_ERROR;
 
 /// What a Secret needs. The hosts that it has are renewed apart from added ones, which may fail or wait for a limit.
 #[derive(Debug, PartialEq)]

@@ -7,7 +7,7 @@ use crate::challenges::INGRESS;
 use crate::names;
 
 /// Marks the ConfigMaps in which the ingress records the hosts that each namespace holds.
-const LABEL: &str = "windlass.dev/exclusive-hosts";
+const LABEL: &str = defaults::key::EXCLUSIVE_HOSTS;
 
 /// Fails unless `namespace` holds all `hosts`, and no other namespace holds a name that one of them covers.
 pub(crate) async fn check(client: &Client, namespace: &str, hosts: &[&String]) -> Result<(), String> {

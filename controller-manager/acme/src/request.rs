@@ -9,11 +9,11 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressTLS};
 
 use crate::zones::{Zone, Zones};
 
-const ANNOTATION: &str = "windlass.dev/acme";
+const ANNOTATION: &str = defaults::key::ACME;
 /// kube-lego's annotation, which charts set and which cert-manager may act on too.
 const SHARED_ANNOTATION: &str = "kubernetes.io/tls-acme";
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer"];
-const CONTROLLER: &str = "windlass.dev/ingress";
+const CONTROLLER: &str = defaults::key::INGRESS_CONTROLLER;
 /// Let's Encrypt's limit on the names of a certificate.
 const MAX_HOSTS: usize = 100;
 const MAX_TLS_ENTRIES: usize = 100;

@@ -221,7 +221,7 @@ impl Cluster {
     /// Whether an object is a federation's template, which only member clusters serve.
     pub(crate) fn is_template(&self, key: &Key) -> bool {
         let labels = self.namespaces.get(&Key::new("", &*key.namespace)).map(|it| &it.body.metadata.labels);
-        labels.and_then(|all| all.get("federation.windlass.dev/templates")).is_some_and(|it| it == "true")
+        labels.and_then(|all| all.get(defaults::key::federation::TEMPLATES)).is_some_and(|it| it == "true")
     }
 
     /// Whether a list of nodes leaves this one out.

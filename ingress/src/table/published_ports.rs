@@ -11,7 +11,7 @@ use http::header::LOCATION;
 use http::{HeaderMap, HeaderValue};
 
 /// On an IngressClass, as `8080:80,8443:443`. A semicolon separates the ports that lead to different addresses.
-const ANNOTATION: &str = "windlass.dev/published-ports";
+const ANNOTATION: &str = defaults::key::PUBLISHED_PORTS;
 /// A request may be compared with each.
 const MAX_PORTS: usize = 256;
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 /// The key in a user's `extra` for the client certificate, as base64 of its DER.
-pub(super) const CERTIFICATE: &str = "windlass.dev/client-certificate";
+pub(super) const CERTIFICATE: &str = defaults::key::CLIENT_CERTIFICATE;
 /// How the reason of a review begins if the revocation list denied it, and not an authorizer.
 const REVOKED: &str = "a certificate of this user is revoked";
 const RESULT_TTL: Duration = Duration::from_secs(30);

@@ -21,7 +21,7 @@ pub(super) async fn ports(client: &Client, lab: &Lab) -> Result<()> {
     apply(client, "windlass-lab-ports", data.collect()).await?;
 
     let patch =
-        json!({"metadata": {"annotations": {"windlass.dev/published-ports": for_ingress(&lab.ports)}}});
+        json!({"metadata": {"annotations": {defaults::key::PUBLISHED_PORTS: for_ingress(&lab.ports)}}});
     let class = Target::of::<IngressClass>().named("windlass");
     match client.patch(&class, PatchKind::Merge, patch.to_string().into(), &WriteOptions::default()).await {
         // The ingress is disabled.

@@ -4,7 +4,7 @@ use crate::metadata::Annotated;
 use crate::values::{is_dns_name, items};
 
 /// The controller name in IngressClasses and GatewayClasses.
-pub const CONTROLLER: &str = "windlass.dev/ingress";
+pub const CONTROLLER: &str = defaults::key::INGRESS_CONTROLLER;
 /// Selects an Ingress's class in place of `spec.ingressClassName`.
 pub const LEGACY_NAME: &str = "kubernetes.io/ingress.class";
 /// Lists the sign-in services of all namespaces, each as `NAMESPACE/HOST`.

@@ -216,7 +216,7 @@ fn unknown(key: &str, value: &str, all: &Annotated) -> Option<Problem> {
     let is_repeated = support::of(name).is_some() && get(all, name) == Some(value);
     let has_reader = key == class::LEGACY_NAME
         || key.contains("cert-manager.io/")
-        || ["windlass.dev/acme", "kubernetes.io/tls-acme", "external-dns."]
+        || [defaults::key::ACME, "kubernetes.io/tls-acme", "external-dns."]
             .iter()
             .any(|start| key.starts_with(start))
         || matches!(name, "ssl-redirect" | "force-ssl-redirect" | "ingress.allow-http")

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
-const CLASS: &str = "windlass.dev/load-balancer";
+const CLASS: &str = defaults::key::LOAD_BALANCER_CLASS;
 
 /// The condition of a Service whose addresses were chosen with regard to its annotations. Its message lists them.
 pub const ASSIGNED: &str = "windlass.dev/AddressAssigned";

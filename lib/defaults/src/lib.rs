@@ -1,6 +1,8 @@
-//! The daemons' ports, paths and thresholds that wladm relies on. Hosts of different releases must agree on them.
+//! The daemons' ports, paths, keys and thresholds that other components rely on. Hosts of different releases must agree on them.
 
 #![allow(missing_docs, reason = "most names say it all")]
+
+pub mod key;
 
 /// An `_OPS` port serves health and metrics. See docs/install/ports.md.
 pub mod port {

@@ -18,7 +18,7 @@ use crate::pods::nodes::Candidate;
 use crate::services::{balancer_addresses, is_proxied};
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
-const LOAD_BALANCER_CLASS: &str = "windlass.dev/load-balancer";
+const LOAD_BALANCER_CLASS: &str = defaults::key::LOAD_BALANCER_CLASS;
 /// The most nodes that stand by for an address, with its holder.
 pub(super) const MAX_RANKS: usize = 8;
 

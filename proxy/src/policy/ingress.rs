@@ -21,7 +21,7 @@ use crate::services::MASQUERADE_MARK;
 /// The name of the ingress's namespace, and of the Service whose EndpointSlices list its replicas.
 const NAME: &str = "windlass-ingress";
 /// The annotation of that namespace with the ingress's identities, as a JSON list.
-const PEERS_ANNOTATION: &str = "windlass.dev/network-policy-peers";
+const PEERS_ANNOTATION: &str = defaults::key::NETWORK_POLICY_PEERS;
 const MAX_IDENTITIES: usize = 32;
 /// The most ports, over all replicas, that an egress rule opens. Tenants add ports with their Gateways.
 const MAX_LISTENERS: usize = 256;

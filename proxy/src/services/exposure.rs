@@ -11,7 +11,7 @@ use crate::problems::Problem;
 /// Services with this label belong to another proxy.
 pub(crate) const SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 /// Services with this condition are a federation's templates, which only member clusters serve.
-const TEMPLATE: &str = "federation.windlass.dev/Template";
+const TEMPLATE: &str = defaults::key::federation::TEMPLATE_CONDITION;
 /// Ports of one Service that are served.
 const MAX_PORTS: usize = 10_240;
 /// Ports times external and load-balancer addresses, in each family.

@@ -64,7 +64,7 @@ pub(super) fn sibling(node: &Node, name: &str) -> Node {
     sibling.metadata.name = Some(name.to_owned());
     if let Some(annotations) = &mut sibling.metadata.annotations {
         // The ingress runs on named nodes only.
-        annotations.remove("windlass.dev/ingress-ports");
+        annotations.remove(defaults::key::INGRESS_PORTS);
     }
     let labels = sibling.metadata.labels.get_or_insert_default();
     // CSI drivers of local storage have topology labels of their own with the node's name.

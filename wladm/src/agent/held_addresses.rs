@@ -26,7 +26,7 @@ use crate::node::ingress::has_load_balancer;
 use crate::task::HostWatch;
 
 /// The addresses and then [`SUBNETS`], separated by commas. Absent in a cluster whose proxies hold none.
-pub(crate) const ANNOTATION: &str = "windlass.dev/held-addresses";
+pub(crate) const ANNOTATION: &str = defaults::key::HELD_ADDRESSES;
 /// Begins the entry that lists the subnets, separated by spaces.
 const SUBNETS: &str = "subnets=";
 /// As many as the proxies read.

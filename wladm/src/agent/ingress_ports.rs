@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ingress::NAMESPACE;
 
-const ANNOTATION: &str = "windlass.dev/ingress-ports";
+const ANNOTATION: &str = defaults::key::INGRESS_PORTS;
 
 /// Keeps the Nodes' annotations current until the watch ends.
 pub(super) async fn run(client: Client) -> Result<()> {

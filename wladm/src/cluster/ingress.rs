@@ -44,7 +44,7 @@ pub(super) async fn reconcile(client: &Client, config: &ClusterConfig) -> Result
             "labels": { MANAGED_BY: "wladm" },
             "annotations": { "ingressclass.kubernetes.io/is-default-class": is_default.to_string() },
         },
-        "spec": { "controller": "windlass.dev/ingress" },
+        "spec": { "controller": defaults::key::INGRESS_CONTROLLER },
     });
     match client.create(&classes, class.to_string().into(), &WriteOptions::default()).await {
         Err(error) if error.is_already_exists() => Ok(()),
@@ -85,7 +85,7 @@ pub(crate) async fn grant(
         if object["kind"] == "Namespace"
             && let Some(peers) = policy_peers(cluster)
         {
-            object["metadata"]["annotations"]["windlass.dev/network-policy-peers"] = peers.into();
+            object["metadata"]["annotations"][defaults::key::NETWORK_POLICY_PEERS] = peers.into();
         }
         super::apply(client, &object).await?;
     }

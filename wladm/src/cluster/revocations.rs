@@ -19,7 +19,7 @@ use crate::pki::keys::digest;
 pub(crate) const NAME: &str = "windlass-revocations";
 const FORMAT: Format = Format { name: "revocation", version: 1 };
 /// The key in a review's `extra` for the client certificate.
-const REVIEWED_CERTIFICATE: &str = "windlass.dev/client-certificate";
+const REVIEWED_CERTIFICATE: &str = defaults::key::CLIENT_CERTIFICATE;
 /// How the reason of a review begins if the revocation list denied it, and not an authorizer.
 const REVOKED: &str = "a certificate of this user is revoked";
 /// Keeps the list within the size limit of a Secret.

@@ -11,7 +11,7 @@ use crate::diagnosis::traffic::address;
 use crate::diagnosis::traffic::clients::Client;
 use crate::lookup::Lookup;
 
-const BUILT_IN: &str = "windlass.dev/ingress";
+const BUILT_IN: &str = defaults::key::INGRESS_CONTROLLER;
 
 pub(crate) fn examine(facts: &Facts, route: &Value) -> Finding {
     let is = |reference: &Value, kind: &str| reference["kind"].as_str().is_none_or(|given| given == kind);

@@ -10,7 +10,7 @@ use crate::lookup::Lookup;
 const ASSIGN_SECONDS: i64 = 60;
 /// How long a node may take to add an address, and its agent to report that.
 const HOLD_SECONDS: i64 = 10;
-const NODE_LOAD_BALANCER: &str = "windlass.dev/NodeLoadBalancer";
+const NODE_LOAD_BALANCER: &str = defaults::key::NODE_LOAD_BALANCER;
 
 /// Returns a cause if a Service of the type LoadBalancer has no address, or one that leads nowhere.
 pub(crate) fn of_service(facts: &Facts, service: &Value) -> Option<Cause> {
@@ -29,8 +29,9 @@ pub(crate) fn of_service(facts: &Facts, service: &Value) -> Option<Cause> {
     let event =
         facts.event(service, &|event| event["type"] == "Warning" && event["reason"] != "AnnotationIgnored");
     let evidence = if condition.is_null() { quote_event(event) } else { quote_condition(condition) };
-    let class =
-        service["spec"]["loadBalancerClass"].as_str().filter(|class| *class != "windlass.dev/load-balancer");
+    let class = service["spec"]["loadBalancerClass"]
+        .as_str()
+        .filter(|class| *class != defaults::key::LOAD_BALANCER_CLASS);
 
     let cause = match class {
         Some(class) => cause.remedy(&format!("Check that a controller runs for its loadBalancerClass {class}, or create it again without that.")),

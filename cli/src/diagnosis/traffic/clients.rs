@@ -9,7 +9,7 @@ use crate::lookup::Lookup;
 /// The name of the built-in ingress's namespace and Service.
 pub(super) const INGRESS_NAME: &str = "windlass-ingress";
 /// The annotation of the ingress's namespace that lists the pods for which it passes.
-const IDENTITIES: &str = "windlass.dev/network-policy-peers";
+const IDENTITIES: &str = defaults::key::NETWORK_POLICY_PEERS;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Client<'a> {

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use super::claims::{Port, ports};
 use super::plan::{Assignment, IGNORED};
 
-const CONDITION: &str = "windlass.dev/NodeLoadBalancer";
+const CONDITION: &str = defaults::key::NODE_LOAD_BALANCER;
 const SEPARATOR: &str = "; ";
 
 /// The reason and message of a Warning event.

@@ -70,7 +70,7 @@ pub(crate) fn own_slices(cluster: &Cluster, replica: &Replica) -> Vec<Write> {
                 "labels": {"kubernetes.io/service-name": NAME, "endpointslice.kubernetes.io/managed-by": NAME},
                 "annotations": {
                     "windlass.dev/bind-errors": errors,
-                    "windlass.dev/ingress-ports": replica.reservations,
+                    (defaults::key::INGRESS_PORTS): replica.reservations,
                     "windlass.dev/node-uid": node_uid,
                     "windlass.dev/port-users": port_users,
                 },

@@ -10,7 +10,7 @@ use crate::routes::objects::core::HostRecord;
 use crate::routes::plan::Holdings;
 
 /// The label that marks a record.
-pub(crate) const LABEL: &str = "windlass.dev/exclusive-hosts";
+pub(crate) const LABEL: &str = defaults::key::EXCLUSIVE_HOSTS;
 
 /// The writes that make the records equal to `holdings`. There are none until the records have been listed.
 pub(crate) fn records(cluster: &Cluster, holdings: &Holdings) -> Vec<Write> {

@@ -51,7 +51,7 @@ pub(super) fn placement(pod: &Pod, node: &Node) -> Result<(), Rejection> {
 
 /// A host port of the pod that the built-in ingress has reserved, and does not leave to the pod's namespace.
 fn ingress_conflict(pod: &Pod, node: &Node) -> Option<i32> {
-    let annotation = node.metadata.annotations.as_ref()?.get("windlass.dev/ingress-ports")?;
+    let annotation = node.metadata.annotations.as_ref()?.get(defaults::key::INGRESS_PORTS)?;
     let reserved: BTreeMap<i32, Vec<&str>> = serde_json::from_str(annotation).ok()?;
 
     sandbox::container_ports(pod)

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// Holds the members' credentials on a hub, and the hub's ServiceAccount in a member.
 const NAMESPACE: &str = "windlass-federation";
 /// The key for the hub's ID: a label on all that the hub sends, and an annotation on the hub's ServiceAccount.
-pub(super) const HUB_KEY: &str = "federation.windlass.dev/hub";
+pub(super) const HUB_KEY: &str = defaults::key::federation::HUB;
 pub(super) const GROUP: &str = "federation.windlass.dev";
 pub(super) const VERSION: &str = "v1alpha1";
 const FIELD_MANAGER: &str = "wladm";

@@ -15,7 +15,7 @@ use super::grants::{Grants, NAMESPACE_ROLE};
 use super::manifests;
 
 /// An annotation by which each copy names its template.
-const TEMPLATE: &str = "federation.windlass.dev/template";
+const TEMPLATE: &str = defaults::key::federation::TEMPLATE;
 /// A label of what the hub derives from ServiceExports.
 const IMPORTED: &str = "multicluster.kubernetes.io/service-name";
 

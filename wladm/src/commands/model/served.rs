@@ -19,7 +19,7 @@ use crate::pki::certificate::Certificate;
 use crate::terminal::excerpt;
 
 /// The annotation in which the ACME controller says why a Secret's renewal fails.
-const ACME_ERROR: &str = "windlass.dev/acme-error";
+const ACME_ERROR: &str = defaults::key::ACME_ERROR;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ServedCertificate {

@@ -210,7 +210,7 @@ fn issuer_hint(metadata: &Annotated) -> Option<String> {
         ("cert-manager.io/issuer", CERT_MANAGER),
         ("cert-manager.io/cluster-issuer", CERT_MANAGER),
         ("kubernetes.io/tls-acme", ACME),
-        ("windlass.dev/acme", ACME),
+        (defaults::key::ACME, ACME),
     ];
     let (name, condition) =
         all.into_iter().find(|(name, _)| metadata.get(name).is_some_and(|value| value != "false"))?;
