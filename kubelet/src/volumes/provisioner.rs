@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use api::local_volume::{NODE, ORDER_PREFIX};
+use api::local_volume::{Hold, NODE, ORDER_PREFIX};
 use client::{Client, Error, Key, Next, PatchKind};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -31,6 +31,8 @@ use crate::host::selinux::Label;
 const UNFINISHED: u32 = 0;
 /// The binder's `status.reason` of a volume whose claim was gone before it was bound.
 const NEVER_BOUND: &str = "NeverBound";
+/// wladm keeps a moving volume's data in a directory with this prefix, the move's ID, a dash and the volume's name.
+const MOVE_PREFIX: &str = ".move-";
 /// Less than a backup and a restore take.
 const MAX_RELEASE_AGE: SignedDuration = SignedDuration::from_secs(5);
 
@@ -270,6 +272,8 @@ fn confirm(volume: Option<&PersistentVolume>, node: &str) -> Result<Order, Strin
         "is not Released"
     } else if policy != Some("Delete") {
         "does not have the reclaim policy Delete"
+    } else if Hold::of(volume).is_some() {
+        "has a hold"
     } else if volume.status.as_ref().and_then(|status| status.reason.as_deref()) == Some(NEVER_BOUND) {
         // No pod has written through this object, so any data is older, and was not released with it.
         return Ok(Order::DeleteIfEmpty);
@@ -386,8 +390,15 @@ fn delete(parent: &Path, name: &str, users: &VolumeUsers, sized: &SizedVolumes) 
     let directory = ignoring(&[ErrorKind::NotFound, ErrorKind::NotADirectory], File::open(parent.join(".")))?;
     let Some(directory) = directory else { return Ok(()) };
     let volume = lock_for_deletion(&path, sized)?;
-    volume.as_ref().map_or(Ok(()), SizedVolume::delete)?;
     process::remove_tree(&trash)?;
+
+    // A deferred move may put its copy back at the volume's path at any time, so that copy goes first.
+    for work in move_directories(parent, name)? {
+        optional(std::fs::rename(work, &trash))?;
+        process::remove_tree(&trash)?;
+    }
+
+    volume.as_ref().map_or(Ok(()), SizedVolume::delete)?;
     users.run_if_unused(&path, || {
         if let Some(point) = unmount::mount_points(&path)?.first() {
             return Err(io::Error::other(format!("{} is a mount point", point.display())));
@@ -398,6 +409,19 @@ fn delete(parent: &Path, name: &str, users: &VolumeUsers, sized: &SizedVolumes) 
     process::remove_tree(&trash)?;
     volume.map_or(Ok(()), SizedVolume::remove_lock)?;
     directory.sync_all()
+}
+
+/// The directories in which unfinished moves keep copies of the volume `name`.
+fn move_directories(parent: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(parent)? {
+        let file_name = entry?.file_name();
+        let parts = file_name.to_str().and_then(|text| text.strip_prefix(MOVE_PREFIX)?.split_once('-'));
+        if parts.is_some_and(|(_, volume)| volume == name) {
+            found.push(parent.join(file_name));
+        }
+    }
+    Ok(found)
 }
 
 /// `None` if the disk is too full for a new lock file. A plain volume has none yet, and must still be deletable.
@@ -440,6 +464,31 @@ mod tests {
         std::fs::set_permissions(&path, Permissions::from_mode(0o750)).unwrap();
         create();
         assert_eq!((mode(&path), path.join("data").exists()), (0o750, true));
+    }
+
+    #[test]
+    fn a_deletion_waits_for_a_move_and_takes_the_copy_of_a_deferred_one() {
+        let held = json!({
+            "metadata": {"annotations": {NODE: "n1", api::local_volume::MOVING_TO: "n2"}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+            "status": {"phase": "Released"},
+        });
+        let held: PersistentVolume = serde_json::from_value(held).unwrap();
+        assert_eq!(confirm(Some(&held), "n1").unwrap_err(), "the PersistentVolume has a hold");
+
+        let (_root, parent, users) = node();
+        let own = parent.join(format!(".move-7-{NAME}"));
+        let other = parent.join(".move-7-pvc-1c9f4b0e-5a4c-4c0e-9d59-6f1f6d3e8a01");
+        for work in [&own, &other] {
+            std::fs::create_dir_all(work.join("data/table")).unwrap();
+        }
+
+        execute(Order::DeleteIfEmpty, &parent, NAME, &users).unwrap();
+        assert!(own.exists());
+
+        execute(Order::Delete, &parent, NAME, &users).unwrap();
+        let left = std::fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(Vec::from_iter(left), [other]);
     }
 
     #[test]

@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 
 use super::model::Volume;
 
+/// The field of a PersistentVolume's spec that says whether its data outlasts its claim.
+pub(super) const RECLAIM_POLICY: &str = "persistentVolumeReclaimPolicy";
+
 /// The PersistentVolume of this name, if it exists.
 pub(super) async fn volume(client: &Client, name: &str) -> Result<Option<Volume>> {
     Ok(get(client, &Target::of::<PersistentVolume>().named(name)).await?.map(Volume))
@@ -23,18 +26,32 @@ pub(crate) async fn current_claim(client: &Client, saved: &Volume) -> Result<Val
 /// stays. In between, the claim is `Lost`, and it binds again by the volume's name.
 pub(super) async fn replace(client: &Client, present: Option<&Volume>, new: &Volume) -> Result<()> {
     let volumes = client.api::<PersistentVolume>();
-    let new: PersistentVolume = api::decode::from_value(&new.0)?;
+    let mut new: PersistentVolume = api::decode::from_value(&new.0)?;
 
     if let Some(present) = present {
         let key = Key::new("", present.name());
         // The deletion comes first, as no controller can add a finalizer back to an object that is being deleted.
         volumes.delete(&key, present.uid()).await?;
         let patch = json!({"metadata": {"uid": present.uid(), "finalizers": null}});
-        if let Err(error) = volumes.patch(&key, PatchKind::Merge, &patch).await {
-            ensure!(error.code() == Some(404), error);
+        match volumes.patch(&key, PatchKind::Merge, &patch).await {
+            Ok(last) => {
+                // An administrator may have changed the policy since `present` was read.
+                let policy = last.spec.and_then(|spec| spec.persistent_volume_reclaim_policy);
+                if policy.as_deref() != present.0["spec"][RECLAIM_POLICY].as_str() {
+                    new.spec.get_or_insert_default().persistent_volume_reclaim_policy = policy;
+                }
+            }
+            Err(error) => ensure!(error.code() == Some(404), error),
         }
     }
     Ok(volumes.create(&new).await.map(drop)?)
+}
+
+/// Sets the volume's phase to `Bound`. Fails if the object has been replaced.
+pub(super) async fn set_bound(client: &Client, volume: &Volume) -> Result<()> {
+    let key = Key::new("", volume.name());
+    let patch = json!({"metadata": {"uid": volume.uid()}, "status": {"phase": "Bound", "reason": null}});
+    Ok(client.api::<PersistentVolume>().patch_status(&key, PatchKind::Merge, &patch).await.map(drop)?)
 }
 
 /// Reads any object; `None` if it does not exist.

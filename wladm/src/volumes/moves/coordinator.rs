@@ -10,6 +10,7 @@ use super::rsync::Pass;
 use super::steps::Step;
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::model::Volume;
+use crate::volumes::objects::RECLAIM_POLICY;
 
 /// The API and the agents. A call that fails may have taken effect, or may still do so.
 pub(super) trait Cluster {
@@ -24,6 +25,8 @@ pub(super) trait Cluster {
     async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()>;
     /// Deletes `present` despite its finalizers, and then creates `new`.
     async fn replace_volume(&self, present: Option<&Volume>, new: &Volume) -> Result<()>;
+    /// Sets the volume's phase to `Bound`. If its claim is gone, the binder then releases it again.
+    async fn set_bound(&self, volume: &Volume) -> Result<()>;
     /// Evicts the volumes' pods from the source, and waits until they are gone.
     async fn stop_pods(&self, journal: &Journal) -> Result<()>;
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()>;
@@ -61,6 +64,9 @@ pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Re
         decided @ (Phase::Aborted | Phase::Switched) => decided,
     };
     if journal.phase != outcome {
+        if journal.phase == Phase::Committed {
+            inherit_bindings(cluster, journal).await?;
+        }
         journal.phase = outcome;
         cluster.save(journal).await?;
     }
@@ -156,13 +162,14 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
         if let Some(present) = &present {
             match present.node().unwrap_or_default() {
                 name if name == node.name() && !present.is_terminating() => continue,
-                name if name == journal.source => journal.volumes[index] = present.clone(),
+                name if name == journal.source => refresh(&mut journal.volumes[index], present),
                 name => ensure!(
                     name == journal.target,
                     "the PersistentVolume {} was replaced meanwhile",
                     present.name()
                 ),
             }
+            journal.volumes[index].0["spec"][RECLAIM_POLICY] = present.0["spec"][RECLAIM_POLICY].clone();
             // This fails if the outcome has been stored since, and keeps a late request from storing it.
             cluster.save(journal).await?;
         }
@@ -175,6 +182,32 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
         cluster.replace_volume(present.as_ref(), &new).await?;
     }
     Ok(())
+}
+
+/// Updates the journal's copy of a PersistentVolume. The status stays, since `present` may be new and have none yet.
+fn refresh(recorded: &mut Volume, present: &Volume) {
+    let status = recorded.0["status"].take();
+    *recorded = present.clone();
+    recorded.0["status"] = status;
+}
+
+/// Makes the new PersistentVolumes count as bound if the old ones did. Otherwise no kubelet would erase the data of a
+/// claim that was deleted before the binder saw its new volume.
+async fn inherit_bindings(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
+    for old in journal.volumes.iter().filter(|old| was_bound(old)) {
+        if let Some(new) = cluster.volume(old.name()).await?
+            && !was_bound(&new)
+            && new.0["spec"]["claimRef"]["uid"] == old.0["spec"]["claimRef"]["uid"]
+        {
+            cluster.set_bound(&new).await?;
+        }
+    }
+    Ok(())
+}
+
+fn was_bound(volume: &Volume) -> bool {
+    let status = &volume.0["status"];
+    status["phase"] == "Bound" || status["phase"] == "Released" && status["reason"] != "NeverBound"
 }
 
 /// The current state of the source's PersistentVolumes; `None` if one is being deleted, gone or replaced.

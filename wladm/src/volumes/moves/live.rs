@@ -121,6 +121,10 @@ impl Cluster for Live {
         objects::replace(&self.client, present, new).await
     }
 
+    async fn set_bound(&self, volume: &Volume) -> Result<()> {
+        objects::set_bound(&self.client, volume).await
+    }
+
     async fn stop_pods(&self, journal: &Journal) -> Result<()> {
         let Journal { source, target, volumes, .. } = journal;
         let client = &self.client;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::local_volume::Hold;
 use api::volume::selected_node;
 use client::{EventType, Object, reference};
 use jiff::{SignedDuration, Timestamp};
@@ -226,6 +227,10 @@ fn existing(
     let phase = volumes::plan::phase(volume, claim);
     let recorded = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     if deletes && !is_done && phase == "Released" && recorded == Some(phase) {
+        // The data may be away from its path, where a deletion would miss it, and a response proves nothing.
+        if Hold::of(volume).is_some() {
+            return Plan::of(command.map(|_| Step::Withdraw));
+        }
         return reclaim(observed, volume, command, now);
     }
     if let Some(plan) = claim.and_then(|claim| grow_on_node(observed, volume, claim, command)) {

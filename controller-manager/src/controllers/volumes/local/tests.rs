@@ -215,6 +215,18 @@ fn only_a_released_volume_with_the_policy_delete_loses_its_directory() {
 }
 
 #[test]
+fn a_volume_is_not_reclaimed_while_it_has_a_hold() {
+    let mut held = volume("Released");
+    held["metadata"]["annotations"][api::local_volume::MOVING_TO] = json!("m");
+
+    for volume in [deleted(&held), held] {
+        for (command, expected) in [(None, ""), (Some("delete"), "Withdraw"), (Some("deleted"), "Withdraw")] {
+            assert_eq!(decide(&node(command), &volume, &Value::Null, 0), expected, "{command:?} {volume}");
+        }
+    }
+}
+
+#[test]
 fn a_released_volume_outlives_its_node_by_a_minute() {
     let gone = Value::Null;
     assert_eq!(decide(&gone, &volume("Bound"), &bound(), 600), "");

@@ -14,6 +14,7 @@ use crate::volumes::model::Volume;
 use crate::volumes::moves::coordinator::Cluster;
 use crate::volumes::moves::rsync::Pass;
 use crate::volumes::moves::steps::{self, Disk, Place, Step};
+use crate::volumes::objects::RECLAIM_POLICY;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
@@ -64,6 +65,8 @@ struct Files {
 
 struct Claim {
     object: Option<Volume>,
+    /// Whether an administrator has changed the reclaim policy to `Retain`.
+    is_retained: bool,
     acknowledged: u32,
     nodes: [Files; 2],
 }
@@ -105,12 +108,18 @@ struct ModelDisk<'a> {
 
 impl World {
     pub(super) fn new(seed: u64, fault: Fault, tick: u32) -> Self {
-        let claims = Journal::version_1().volumes.into_iter().map(|volume| {
+        let claims = Journal::version_1().volumes.into_iter().map(|mut volume| {
+            volume.0["status"]["phase"] = "Bound".into();
             let names = Names { has_work_directory: false, copy: Some(Place::Live) };
             let source = Files { names, synced_names: names, data: 1, synced_data: 1, has_pod: true };
             (
                 volume.name().to_owned(),
-                Claim { object: Some(volume), acknowledged: 1, nodes: [source, Files::default()] },
+                Claim {
+                    object: Some(volume),
+                    is_retained: false,
+                    acknowledged: 1,
+                    nodes: [source, Files::default()],
+                },
             )
         });
         let state = State {
@@ -153,8 +162,12 @@ impl World {
         let home = usize::from(has_moved);
         assert!(state.deferred.is_none() || state.liar.is_some(), "{}: the move is left deferred", self.name);
 
-        for Claim { object, acknowledged, nodes } in state.claims.values() {
+        for Claim { object, is_retained, acknowledged, nodes } in state.claims.values() {
             let object = object.as_ref().expect(&self.name);
+            // These two decide whether the data goes with a claim that was deleted meanwhile. No binder has run.
+            assert_eq!(object.0["status"]["phase"], "Bound", "{}", self.name);
+            assert_eq!(object.0["spec"][RECLAIM_POLICY] == "Retain", *is_retained, "{}", self.name);
+
             let is_usable =
                 object.node() == Some(NODES[home]) && !is_marked(object) && !object.is_terminating();
             assert!(is_usable && state.journal.is_none(), "{}: {object:?}", self.name);
@@ -271,6 +284,14 @@ impl World {
 }
 
 impl State {
+    fn sometimes_retain(&mut self, name: &str) {
+        let claim = self.claims.get_mut(name).unwrap();
+        if let Some(object) = claim.object.as_mut().filter(|_| self.random.random_ratio(1, 4)) {
+            object.0["spec"][RECLAIM_POLICY] = "Retain".into();
+            claim.is_retained = true;
+        }
+    }
+
     fn strike(&mut self, fault: Fault, callee: Option<usize>) -> Result<()> {
         match fault {
             Fault::Call | Fault::Delay => bail!("the connection broke"),
@@ -345,6 +366,7 @@ impl Cluster for World {
     }
 
     async fn volume(&self, name: &str) -> Result<Option<Volume>> {
+        self.state.borrow_mut().sometimes_retain(name);
         self.object(name, |object| object.clone())
     }
 
@@ -362,6 +384,10 @@ impl Cluster for World {
             self.object(new.name(), |one| *one = None)?;
         }
         self.object(new.name(), |one| assert!(one.replace(new.clone()).is_none()))
+    }
+
+    async fn set_bound(&self, volume: &Volume) -> Result<()> {
+        self.object(volume.name(), |object| object.as_mut().unwrap().0["status"]["phase"] = "Bound".into())
     }
 
     async fn stop_pods(&self, _: &Journal) -> Result<()> {
