@@ -9,6 +9,9 @@ use crate::node::{NodeInfo, PodInfo, digest};
 /// After this time an attempt looks at no further node, so that no pod holds up the others.
 const MAX_TIME: Duration = Duration::from_secs(3);
 
+/// The label with which wladm's placeholder names the UID of the pod whose place it keeps.
+const PLACEHOLDER_FOR: &str = "windlass.dev/placeholder-for";
+
 /// The plugin that rejected a node, and its status.
 pub(crate) type Rejection = (&'static str, Status);
 
@@ -127,6 +130,7 @@ impl<'a> Attempt<'a> {
         for nominee in node.nominees() {
             if nominee.priority >= self.pod.priority
                 && (self.is_for_any_replica || nominee.key != self.pod.key)
+                && !is_counted_already(nominee, node)
             {
                 trial.get_or_insert_with(|| node.clone()).try_change(nominee, 1);
             }
@@ -157,6 +161,12 @@ pub(crate) fn first_fit(
     first: usize,
 ) -> Result<usize, String> {
     process::contain(|| find_fit(framework, pod, cluster, first)).map_err(|panicked| panicked.to_string())?
+}
+
+/// Whether the nominee is a placeholder whose pod is still on the node. The two need only one place.
+fn is_counted_already(nominee: &PodInfo, node: &NodeInfo) -> bool {
+    let original = nominee.labels.get(PLACEHOLDER_FOR);
+    original.is_some_and(|uid| node.pods.iter().any(|pod| *pod.uid == **uid))
 }
 
 fn find_fit(framework: &Framework, pod: &PodInfo, cluster: &Cluster, first: usize) -> Result<usize, String> {

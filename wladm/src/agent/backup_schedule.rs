@@ -24,8 +24,8 @@ use crate::machine::ETC;
 use crate::node::host::Host;
 use crate::task::{self, HostWatch};
 use crate::terminal::excerpt;
-use crate::volumes::backup;
 use crate::volumes::backup::stop::BackupStop;
+use crate::volumes::backup::{self, stranded};
 use crate::volumes::copies::{self, Retention};
 use crate::volumes::locks;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
@@ -193,6 +193,9 @@ impl Runner {
             if self.series == Series::Volumes {
                 let own = policy.and_then(|policy| policy.newest(host, Timestamp::now()).ok()?);
                 self.keeper.round(host, &self.client, policy.map(|policy| policy.keep), own).await;
+                if let Ok(Err(error)) = timeout(READ_TIMEOUT, stranded::forget_returned(&self.client)).await {
+                    debug!("cannot check the pods that backups have stopped: {error:#}");
+                }
                 next = wake.min(Instant::now() + STANDBY_INTERVAL);
             }
 

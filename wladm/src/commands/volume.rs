@@ -17,6 +17,7 @@ use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::suggestion::adapt;
 use crate::text::age;
+use crate::volumes::backup::stranded;
 use crate::volumes::copies::Directory;
 use crate::volumes::inventory::{self, Inventory};
 use crate::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
@@ -146,6 +147,7 @@ async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Directory, Vec
     let survey = Survey::take(host, client, RESPONSE_TIMEOUT).await?;
     let mut findings = survey.findings();
     findings.extend(shared::findings(client, &survey).await?);
+    findings.extend(stranded::findings(client, &survey.volumes).await?);
 
     let copies = Directory::read(host, client).await?;
     let notice = |failure| Finding { impact: Impact::Notice, nodes: Vec::new(), failure };

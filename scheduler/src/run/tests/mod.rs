@@ -121,6 +121,25 @@ async fn a_victim_is_deleted_by_uid_and_only_for_a_pod_that_still_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_placeholder_and_its_pod_take_one_place_together() {
+    let nowhere = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{}]}});
+    let spec = json!({"priority": 9, "preemptionPolicy": "Never", "affinity": {"nodeAffinity": nowhere}});
+    let mut placeholder = object("placeholder", spec);
+    placeholder["metadata"]["labels"] = json!({"windlass.dev/placeholder-for": "uid-db"});
+    placeholder["status"] = json!({"nominatedNodeName": "n"});
+
+    for db in [Some(object("db", json!({"nodeName": "n"}))), None] {
+        let mut pods = two_pods();
+        pods.push(("pods", placeholder.clone()));
+        pods.extend(db.map(|db| ("pods", db)));
+
+        let mut writes = writes("2", pods, |_| Ok(())).await;
+        writes.dedup();
+        assert_eq!(writes, ["binding a"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_static_volume_is_reserved_for_one_claim() {
     let class = json!({"metadata": {"name": "local"}, "provisioner": api::volume::NO_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer"});
     let volume = json!({"storageClassName": "local", "capacity": {"storage": "1"}});

@@ -25,10 +25,25 @@ spec:
       - name: db
         IMAGE
         command: [sh, -c, "trap 'while [ -e /v/wait ]; do sleep 0.1; done; exit' TERM; sleep 3600 & wait"]
+        ports: [{containerPort: 5432, hostPort: 15432}]
         volumeMounts: [{name: v, mountPath: /v}]
   volumeClaimTemplates:
   - metadata: {name: v}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+"#;
+/// Waits for the database's host port.
+const RIVAL: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: rival}
+spec:
+  nodeSelector: {kubernetes.io/hostname: worker1}
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: rival
+    IMAGE
+    command: [sleep, "3600"]
+    ports: [{containerPort: 5432, hostPort: 15432}]
 "#;
 const BACKUP: &str = "rm -f /run/hooks.backup; exec wladm backup --volumes --output /run/hooks.backup 2>&1";
 const SWITCH: &str = "configmap --namespace kube-system windlass-backup";
@@ -92,6 +107,7 @@ fn stops(ns: &Namespace) -> Result<()> {
     expect(&uid()?, &first)?;
 
     ns.kubectl("delete poddisruptionbudget db")?;
+    ns.lab.apply(&ns.name, &RIVAL.replace("IMAGE", BUSYBOX))?;
     expect_copy(ns, "point-in-time, with pods stopped")?;
     let second = uid()?;
     ensure!(second != first, "the pod was not stopped");
@@ -104,7 +120,11 @@ fn stops(ns: &Namespace) -> Result<()> {
         ensure!(uid()? != second, "the pod is still terminating");
         Ok(())
     })?;
-    expect_hooks(ns, "")
+    expect_hooks(ns, "")?;
+
+    expect(&ns.kubectl("get pod rival -o jsonpath={.spec.nodeName}")?, "")?;
+    let placeholders = "get pods --namespace kube-system --selector windlass.dev/placeholder-for -o name";
+    eventually("the placeholder to go", || expect(&ns.lab.kubectl(placeholders)?, ""))
 }
 
 fn on_control_plane(script: &str) -> Result<String> {

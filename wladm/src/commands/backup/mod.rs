@@ -8,7 +8,7 @@ mod source;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 
 use crate::backups::archive::Archive;
@@ -84,6 +84,8 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
     );
     let mut progress = Progress::new(args.timeout);
     let mut volumes = Vec::new();
+    let stop = BackupStop::default();
+    let stranded = stop.stranded();
     let path = if args.from_local_data {
         let _lock = crate::node::lock()?;
         progress.show("Writing and verifying an archive of this member's data");
@@ -92,8 +94,7 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         progress.show("Writing and verifying the archive, with the volumes of all nodes");
         let transfers =
             Transfers::new(host, host.connect().await?, Duration::from_secs(args.timeout.timeout));
-        let saved =
-            backup::create(backup::Source::new(transfers, BackupStop::default()), "manual", output).await?;
+        let saved = backup::create(backup::Source::new(transfers, stop), "manual", output).await?;
 
         progress.note(&backup::describe(&saved.volumes));
         volumes = saved.volumes;
@@ -122,7 +123,11 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         eprintln!("The archive holds all of the cluster's keys: keep a copy on another host, as a secret.");
     }
     println!("{location}");
-    backup::failures(&volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
+
+    let mut failures = Vec::from_iter(backup::failures(&volumes));
+    failures.extend(stranded.failures(host).await);
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
 }
 
 fn verify(archive: &Archive) -> Result<()> {

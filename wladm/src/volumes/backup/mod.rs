@@ -5,6 +5,7 @@
 //! line `null` ends the sections.
 
 pub(crate) mod stop;
+pub(crate) mod stranded;
 
 pub(super) mod pause;
 

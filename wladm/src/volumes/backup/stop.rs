@@ -1,5 +1,7 @@
 //! Stops the pods of volumes for a backup, as a move from their node to the same node that is never committed. So it
 //! excludes moves and other stops, and the agents of all releases let the pods resume if the backup dies.
+//!
+//! Meanwhile, [`Placeholders`] keep the pods' places on the node.
 
 use std::fs::File;
 use std::time::Duration;
@@ -8,23 +10,26 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::Hold;
 use client::{Client, Key, Object};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::PodStopper;
+use super::stranded::Stranded;
 use crate::cluster;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
-use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim, pods_on};
+use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim};
 use crate::volumes::journal::{Journal, Phase, Purpose};
-use crate::volumes::locks;
 use crate::volumes::model::{self, Volume};
 use crate::volumes::moves::live::pods_to_stop;
 use crate::volumes::moves::mover;
+use crate::volumes::placement::{self, Placeholders};
 use crate::volumes::transfer::Transfers;
+use crate::volumes::{locks, objects};
 
 const LOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a budget may keep the stop from beginning.
@@ -33,6 +38,8 @@ const BUDGET_TIMEOUT: Timeout = Timeout { timeout: 30 };
 const MIN_STOP_TIME: Duration = Duration::from_secs(30);
 /// How long the backup waits for the pods, so that it does not stop an application's next replica too.
 const READY_TIMEOUT: Duration = Duration::from_mins(3);
+/// How often a hold is written again after the volume has changed under it.
+const MAX_CONFLICTS: usize = 5;
 
 /// The stop of one backup.
 #[derive(Default)]
@@ -41,6 +48,7 @@ pub(crate) struct BackupStop {
     held: Option<(Journal, File)>,
     /// The stopped pods that were ready.
     awaited: Vec<Pod>,
+    stranded: Stranded,
 }
 
 impl PodStopper for BackupStop {
@@ -59,17 +67,12 @@ impl PodStopper for BackupStop {
         let client = &transfers.client;
 
         transfers.runtime.block_on(async {
-            let stored =
-                release(client, &own).await.context("its pods resume once an agent has ended the stop")?;
+            let released = release(client, &own).await;
 
             // The journal stays meanwhile, so that no other backup stops the pods again, or their next replica.
-            let mut replaced = Ok(());
-            if !awaited.is_empty() && !limit.is_zero() {
-                let mut progress = Progress::new(Timeout { timeout: limit.min(READY_TIMEOUT).as_secs() });
-                let text = format!("Starting the pods of {}", own.volumes[0].label());
-                replaced =
-                    progress.until(&text, async || ensure_replaced(client, &own, &awaited).await).await;
-            }
+            let limit = if released.is_ok() { limit.min(READY_TIMEOUT) } else { Duration::ZERO };
+            let replaced = self.stranded.wait_or_record(client, &own.volumes, &awaited, limit).await;
+            let stored = released.context("its pods resume once an agent has ended the stop")?;
 
             // A command may have made way for itself meanwhile.
             if Journal::load(client).await?.is_some_and(|present| present.id == own.id)
@@ -84,6 +87,11 @@ impl PodStopper for BackupStop {
 }
 
 impl BackupStop {
+    /// The pods that this backup will have stopped, and not seen return.
+    pub(crate) fn stranded(&self) -> Stranded {
+        self.stranded.clone()
+    }
+
     async fn evict(
         &mut self,
         host: &Host,
@@ -124,10 +132,14 @@ impl BackupStop {
         // An agent may have ended the stop meanwhile.
         journal.save(client).await?;
         for volume in volumes {
-            volume.patch(client, Volume::held(Hold::Backup, node)).await?;
+            let is_held = change_hold(client, volume, Volume::held(Hold::Backup, node)).await?;
+            ensure!(is_held, "the PersistentVolume of {} has changed", volume.label());
         }
 
-        self.awaited = list().await?.into_iter().filter(eviction::is_healthy).collect();
+        let pods = list().await?;
+        Placeholders::create(client, &journal, &pods).await.context("cannot keep their place")?;
+        self.awaited = pods.into_iter().filter(eviction::is_healthy).collect();
+
         let text = format!("Stopping the pods of {}", volumes[0].label());
         eviction::stop(
             client,
@@ -150,12 +162,26 @@ pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Jour
     };
     let node = client.api::<Node>().get(&Key::new("", &journal.source)).await?;
 
-    // A backup that has ended since the journal was read has deleted it, so `abort` then fails before it changes anything.
-    if is_late || !is_alive || !node.as_ref().is_some_and(cluster::is_ready) {
-        let journal = abort(client, journal).await?;
-        journal.delete(client).await?;
-        info!(journal.coordinator, "let the pods of an interrupted backup resume");
+    if !is_late && node.as_ref().is_some_and(cluster::is_ready) {
+        // A pod that is still shutting down has no replacement yet to take its place. It gets the time that its
+        // backup would have given it.
+        let copy_ends = Timestamp::now() + host.cluster.config.backup.node_timeout();
+        let has_time = journal.backup_deadline.is_some_and(|deadline| copy_ends < deadline);
+        if is_alive || has_time && Placeholders::has_terminating_pod(client, &journal).await? {
+            return Ok(());
+        }
     }
+
+    // A backup that has ended since the journal was read has deleted it, so `abort` then fails before it changes anything.
+    let journal = abort(client, journal).await?;
+    journal.delete(client).await?;
+    info!(journal.coordinator, "let the pods of an interrupted backup resume");
+    Ok(())
+}
+
+/// Fails if a restore holds the volume. Its pods must then stay as they are, and its data may be outdated.
+pub(super) fn ensure_verified(volume: &Volume) -> Result<()> {
+    ensure!(!is_held_by_restore(volume)?, "{} {}", volume.label(), Hold::Restore);
     Ok(())
 }
 
@@ -212,28 +238,50 @@ async fn release(client: &Client, own: &Journal) -> Result<Option<Journal>> {
     // A mark may have arrived after an agent ended the stop.
     for volume in own.volumes.iter().filter(|volume| others.iter().all(|other| other.name() != volume.name()))
     {
-        unhold(client, volume).await?;
+        change_hold(client, volume, Volume::unheld()).await?;
     }
     Ok(None)
 }
 
 async fn abort(client: &Client, mut journal: Journal) -> Result<Journal> {
-    // This fails if the journal has changed, and so spares the marks of a later move or stop.
+    let placeholders = Placeholders::await_replacements(client, &journal).await?;
+
+    // This fails if the journal has changed, and so spares the marks and placeholders of a later move or stop.
     journal.phase = Phase::Aborted;
     journal.save(client).await?;
 
+    // Without the hold, the scheduler would find a replacement's place taken by its placeholder, and might preempt.
+    if let Err(error) = placeholders.hand_over(client).await {
+        warn!("cannot give the stopped pods their places back: {error:#}");
+    }
     for volume in &journal.volumes {
-        unhold(client, volume).await?;
+        change_hold(client, volume, Volume::unheld()).await?;
     }
     Ok(journal)
 }
 
-/// Lets new pods start. A volume that is gone or replaced has no hold to remove.
-async fn unhold(client: &Client, volume: &Volume) -> Result<()> {
-    let Err(error) = volume.patch(client, Volume::unheld()).await else { return Ok(()) };
+/// Applies a patch of the volume's hold. Returns false instead if the volume is gone, replaced, or held by a restore.
+async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Result<bool> {
+    let mut conflicts = 0..MAX_CONFLICTS;
+    loop {
+        let present = objects::volume(client, volume.name()).await?;
+        let Some(present) = present.filter(|present| present.uid() == volume.uid()) else { return Ok(false) };
+        if is_held_by_restore(&present)? {
+            return Ok(false);
+        }
 
-    let is_present = Volume::list_all(client).await?.iter().any(|present| present.uid() == volume.uid());
-    if is_present { Err(error) } else { Ok(()) }
+        patch["metadata"]["resourceVersion"] = present.0["metadata"]["resourceVersion"].clone();
+        let Err(error) = present.patch(client, patch.clone()).await else { return Ok(true) };
+
+        let has_changed = error
+            .downcast_ref::<client::Error>()
+            .is_some_and(|error| error.is_conflict() || error.is_not_found());
+        ensure!(has_changed && conflicts.next().is_some(), error);
+    }
+}
+
+fn is_held_by_restore(volume: &Volume) -> Result<bool> {
+    Ok(Hold::of(&api::decode::from_value::<PersistentVolume>(&volume.0)?) == Some(Hold::Restore))
 }
 
 /// Fails if the eviction of `pods` would delete a claim, or leave them without replacements.
@@ -270,31 +318,10 @@ fn ensure_replaceable_on(node: &Node, pod: &Pod) -> Result<()> {
     let has_ephemeral = spec.volumes.iter().flatten().any(|source| source.ephemeral.is_some());
     ensure!(!has_ephemeral, "the pod {key} would lose its ephemeral volume");
 
-    let name = node.name();
-    let node = node.spec.clone().unwrap_or_default();
-    ensure!(
-        node.unschedulable != Some(true),
-        "the node {name} is cordoned, so the pod {key} could not return"
-    );
-    for taint in node.taints.iter().flatten().filter(|taint| taint.effect != "PreferNoSchedule") {
-        let is_tolerated =
-            spec.tolerations.iter().flatten().any(|toleration| api::node::tolerates(toleration, taint));
-        ensure!(
-            is_tolerated,
-            "the node {name} has the taint {}, so the pod {key} could not return",
-            taint.key
-        );
+    match placement::obstacle(node, pod) {
+        Some(why) => bail!("{why}, so the pod {key} could not return"),
+        None => Ok(()),
     }
-    Ok(())
-}
-
-async fn ensure_replaced(client: &Client, journal: &Journal, stopped: &[Pod]) -> Result<()> {
-    let mut ready = pods_on(client, &journal.source, &journal.volumes).await?;
-    ready.retain(eviction::is_healthy);
-
-    // A rollout may have changed the pods' controller, so only their number counts.
-    ensure!(ready.len() >= stopped.len(), "{} has no ready replacement", stopped[0].key());
-    Ok(())
 }
 
 #[cfg(test)]
@@ -302,6 +329,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_hold_of_a_restore_forbids_a_stop() {
+        for (hold, is_allowed) in [(Hold::Restore, false), (Hold::Backup, true), (Hold::Move, true)] {
+            assert_eq!(ensure_verified(&Volume(Volume::held(hold, "w1"))).is_ok(), is_allowed, "{hold:?}");
+        }
+    }
 
     #[test]
     fn only_a_pod_that_would_return_with_its_data_is_stopped() {

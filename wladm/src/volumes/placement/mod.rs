@@ -1,7 +1,9 @@
 //! Finds a node for workloads before any of their pods stops: the cluster's scheduler places a stand-in pod for each,
 //! and that node's kubelet pulls its images.
 
+mod own_objects;
 mod peers;
+mod placeholders;
 mod rehearsal;
 mod stand_in;
 #[cfg(test)]
@@ -13,6 +15,7 @@ use client::{Client, Object};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 use self::peers::{Avoided, Peers, Strength};
+pub(super) use self::placeholders::{Placeholders, obstacle};
 pub(super) use self::rehearsal::Rehearsal;
 use self::stand_in::{StandIn, Verdict};
 pub(super) use self::trials::Trials;

@@ -13,7 +13,7 @@ use crate::terminal::excerpt;
 use crate::volumes::workload::{Activity, Workload, items, text};
 
 pub(super) const NAME: &str = "windlass-stand-in";
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const AFFINITIES: [&str; 3] = ["nodeAffinity", "podAffinity", "podAntiAffinity"];
 const IMAGE_ERRORS: [&str; 7] = [
@@ -188,7 +188,7 @@ fn containers(original: &PodSpec) -> Vec<Value> {
     let images = original
         .containers
         .iter()
-        .chain(init.clone())
+        .chain(init)
         .map(|container| (&container.image, &container.image_pull_policy));
     let images = std::collections::BTreeSet::from_iter(
         images.chain(mounted.map(|image| (&image.reference, &image.pull_policy))),
@@ -202,29 +202,36 @@ fn containers(original: &PodSpec) -> Vec<Value> {
         all.push(container("unused", Some(PAUSE_IMAGE), Some("Never")));
     }
 
-    // Admission adds the overhead again. In a template, a limit stands for a missing request.
+    // Admission adds the overhead again.
     let bare = PodSpec { overhead: None, ..original.clone() };
-    let mut requests = total(&bare, Side::Limits);
-    requests.extend(total(&bare, Side::Requests));
+    copy_demands(&bare, &mut all[0]);
+    all
+}
+
+/// Gives a container the requests and host ports of a whole pod.
+pub(super) fn copy_demands(original: &PodSpec, container: &mut Value) {
+    // In a template, a limit stands for a missing request.
+    let mut requests = total(original, Side::Limits);
+    requests.extend(total(original, Side::Requests));
     for (name, amount) in requests {
-        all[0]["resources"]["requests"][&name] = amount.to_string().into();
+        container["resources"]["requests"][&name] = amount.to_string().into();
         if !matches!(&*name, "cpu" | "memory" | "ephemeral-storage") {
-            all[0]["resources"]["limits"][&name] = amount.to_string().into();
+            container["resources"]["limits"][&name] = amount.to_string().into();
         }
     }
 
+    let init = original.init_containers.iter().flatten();
     let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports =
         original.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
     for port in ports.filter(|port| port.host_port > Some(0) || original.host_network == Some(true)) {
         let mut port = port.clone();
         port.name = None;
-        insert(&mut all[0]["ports"], json!(port));
+        insert(&mut container["ports"], json!(port));
     }
-    all
 }
 
-fn container(name: &str, image: Option<&str>, policy: Option<&str>) -> Value {
+pub(super) fn container(name: &str, image: Option<&str>, policy: Option<&str>) -> Value {
     json!({
         "name": name, "image": image, "imagePullPolicy": policy,
         "envFrom": [{"configMapRef": {"name": "windlass-stand-in-never-starts"}}],

@@ -6,25 +6,21 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, Key, ListOptions, Object, Target, WriteOptions};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
-use k8s_openapi::api::scheduling::v1::PriorityClass;
+use client::{Client, Key, ListOptions, Object, Target};
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::Scheduler;
 use super::stand_in::{NAME, StandIn, Verdict};
+use super::{Scheduler, own_objects};
 use crate::cluster::NAMESPACE;
 use crate::progress::Timeout;
-use crate::volumes::journal;
 use crate::volumes::workload::{items, text};
 
 const LABEL: &str = "windlass.dev/stand-in";
 /// Any pod may preempt a stand-in, and an autoscaler adds no node for one.
 const PRIORITY: i32 = -1_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long admission may take to learn of a new PriorityClass.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Trials<'a> {
     client: &'a Client,
@@ -39,13 +35,12 @@ impl<'a> Trials<'a> {
         timeout: Timeout,
         work: impl AsyncFnOnce(&Self) -> Result<T>,
     ) -> Result<T> {
-        let journal = client.api::<ConfigMap>().get(&Key::new(NAMESPACE, journal::NAME)).await?;
-        let journal = journal.context("another control plane has ended the move")?;
-        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": journal.name(), "uid": journal.uid(), "controller": true});
+        let owner = own_objects::owner(&own_objects::journal(client).await?);
         let metadata = json!({"generateName": format!("{NAME}-"), "labels": {LABEL: "true"}, "ownerReferences": [owner]});
         let trials = Self { client, metadata, timeout: Duration::from_secs(timeout.timeout) };
 
-        trials.ensure_priority_class().await?;
+        let description = "For the pods with which wladm tries a node before it moves a workload there.";
+        own_objects::ensure_priority_class(client, NAME, PRIORITY, description).await?;
         let outcome = work(&trials).await;
         let cleared = async {
             trials.delete_all::<Pod>().await?;
@@ -53,18 +48,6 @@ impl<'a> Trials<'a> {
         };
         let cleared = cleared.await;
         outcome.and_then(|value| cleared.map(|()| value))
-    }
-
-    async fn ensure_priority_class(&self) -> Result<()> {
-        let class = json!({
-            "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": NAME},
-            "value": PRIORITY, "preemptionPolicy": "Never",
-            "description": "For the pods with which wladm tries a node before it moves a workload there.",
-        });
-        match self.create(Target::of::<PriorityClass>(), &class).await {
-            Err(error) if error.is_already_exists() => Ok(()),
-            created => created.map(drop).context("cannot create the PriorityClass of stand-in pods"),
-        }
     }
 
     /// A pod can use only the Secrets of its own namespace. Like a kubelet, this skips one that is missing.
@@ -80,30 +63,13 @@ impl<'a> Trials<'a> {
                 Some("kubernetes.io/dockerconfigjson" | "kubernetes.io/dockercfg")
             ) {
                 let copy = json!({"apiVersion": "v1", "kind": "Secret", "metadata": self.metadata, "type": secret.type_, "data": secret.data});
-                let copy = self.create(Target::of::<Secret>().in_namespace(NAMESPACE), &copy).await?;
+                let copy =
+                    own_objects::create(self.client, Target::of::<Secret>().in_namespace(NAMESPACE), &copy)
+                        .await?;
                 copies.push(json!({"name": copy["metadata"]["name"]}));
             }
         }
         Ok(copies.into())
-    }
-
-    async fn create_pod(&self, spec: Value) -> Result<Pod> {
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": self.metadata, "spec": spec});
-        let started = Instant::now();
-        loop {
-            match self.create(Target::of::<Pod>().in_namespace(NAMESPACE), &pod).await {
-                Err(error) if error.code() == Some(403) && started.elapsed() < ADMISSION_TIMEOUT => {
-                    sleep(POLL_INTERVAL).await
-                }
-                created => return Ok(api::decode::from_value(&created?)?),
-            }
-        }
-    }
-
-    async fn create(&self, target: Target, object: &Value) -> Result<Value, client::Error> {
-        client::decode(
-            &self.client.create(&target, object.to_string().into(), &WriteOptions::default()).await?,
-        )
     }
 
     async fn delete_all<K: Object>(&self) -> Result<()> {
@@ -121,8 +87,7 @@ impl Scheduler for Trials<'_> {
         let mut spec = stand_in.spec(excluded);
         spec["imagePullSecrets"] =
             self.copy_pull_secrets(stand_in.workload.pod.namespace(), &spec["imagePullSecrets"]).await?;
-        let created = self
-            .create_pod(spec)
+        let created = own_objects::create_pod(self.client, &self.metadata, &spec)
             .await
             .with_context(|| format!("cannot create a stand-in for {name} in {NAMESPACE}"))?;
 

@@ -25,6 +25,7 @@ use self::hold::{Hold, HoldRequest};
 use self::hooks::PodHooks;
 use self::time_shares::TimeShares;
 use super::consistency::{Method, SavedCopy};
+use super::stop;
 use crate::cluster::eviction;
 use crate::config::BackupConfig;
 use crate::terminal::excerpt;
@@ -173,6 +174,8 @@ impl Pauser {
             Ok(asking) => asking,
             Err(error) => return unless_unused(error),
         };
+        asking.iter().try_for_each(stop::ensure_verified)?;
+
         let limit = match runtime.block_on(site.permit(&client)) {
             Ok(limit) => limit,
             Err(error) => return unless_unused(error),
