@@ -31,8 +31,6 @@ use crate::host::selinux::Label;
 const UNFINISHED: u32 = 0;
 /// The binder's `status.reason` of a volume whose claim was gone before it was bound.
 const NEVER_BOUND: &str = "NeverBound";
-/// wladm keeps a moving volume's data in a directory with this prefix, the move's ID, a dash and the volume's name.
-const MOVE_PREFIX: &str = ".move-";
 /// Less than a backup and a restore take.
 const MAX_RELEASE_AGE: SignedDuration = SignedDuration::from_secs(5);
 
@@ -416,7 +414,9 @@ fn move_directories(parent: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(parent)? {
         let file_name = entry?.file_name();
-        let parts = file_name.to_str().and_then(|text| text.strip_prefix(MOVE_PREFIX)?.split_once('-'));
+        let parts = file_name
+            .to_str()
+            .and_then(|text| text.strip_prefix(defaults::path::WORK_PREFIX)?.split_once('-'));
         if parts.is_some_and(|(_, volume)| volume == name) {
             found.push(parent.join(file_name));
         }

@@ -20,6 +20,8 @@ pub const LOAD_BALANCER_CLASS: &str = "windlass.dev/load-balancer";
 pub const NETWORK_POLICY_PEERS: &str = "windlass.dev/network-policy-peers";
 /// The condition of a Service that is served at the nodes' addresses.
 pub const NODE_LOAD_BALANCER: &str = "windlass.dev/NodeLoadBalancer";
+/// The label of a pending pod that keeps the place of the pod with this UID.
+pub const PLACEHOLDER_FOR: &str = "windlass.dev/placeholder-for";
 /// The annotation with the ports at which a lab publishes the ingress.
 pub const PUBLISHED_PORTS: &str = "windlass.dev/published-ports";
 

@@ -32,6 +32,8 @@ pub mod path {
     pub const IMAGE_SUFFIX: &str = ".img";
     /// Marks a volume's directory that the kubelet has copied into an image, and not yet removed.
     pub const IMPORTED_PREFIX: &str = ".imported-";
+    /// A move keeps its copy in the directory `.move-ID-NAME`, beside the volume.
+    pub const WORK_PREFIX: &str = ".move-";
     /// Marks the file whose lock excludes other changes of a sized volume.
     pub const LOCK_PREFIX: &str = ".lock-";
     /// Marks an image that the kubelet is creating, and its temporary mount point.

@@ -1,5 +1,6 @@
 //! One scheduling attempt: runs the PreFilter plugins for a pod, and then their filters on single nodes.
 
+use defaults::key::PLACEHOLDER_FOR;
 use std::time::{Duration, Instant};
 
 use super::{Diagnosis, Filter, Framework, Scorer, Status};
@@ -8,9 +9,6 @@ use crate::node::{NodeInfo, PodInfo, digest};
 
 /// After this time an attempt looks at no further node, so that no pod holds up the others.
 const MAX_TIME: Duration = Duration::from_secs(3);
-
-/// The label with which wladm's placeholder names the UID of the pod whose place it keeps.
-const PLACEHOLDER_FOR: &str = "windlass.dev/placeholder-for";
 
 /// The plugin that rejected a node, and its status.
 pub(crate) type Rejection = (&'static str, Status);

@@ -39,8 +39,7 @@ pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
     );
     // The first 0.3.0 would leave a volume in the work directory for good.
     for entry in host.volume_directory().read_dir().into_iter().flatten() {
-        let is_moving =
-            entry?.file_name().to_string_lossy().starts_with(crate::volumes::location::WORK_PREFIX);
+        let is_moving = entry?.file_name().to_string_lossy().starts_with(defaults::path::WORK_PREFIX);
         anyhow::ensure!(
             !is_moving,
             "{} has the files of an unfinished move: see `wladm volume list`",

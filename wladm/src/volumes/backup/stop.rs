@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::Hold;
 use client::{Client, Key, Object};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -181,7 +181,7 @@ pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Jour
 
 /// Fails if a restore holds the volume. Its pods must then stay as they are, and its data may be outdated.
 pub(super) fn ensure_verified(volume: &Volume) -> Result<()> {
-    ensure!(!is_held_by_restore(volume)?, "{} {}", volume.label(), Hold::Restore);
+    ensure!(!volume.awaits_verification(), "{} {}", volume.label(), Hold::Restore);
     Ok(())
 }
 
@@ -266,7 +266,7 @@ async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Resu
     loop {
         let present = objects::volume(client, volume.name()).await?;
         let Some(present) = present.filter(|present| present.uid() == volume.uid()) else { return Ok(false) };
-        if is_held_by_restore(&present)? {
+        if present.awaits_verification() {
             return Ok(false);
         }
 
@@ -278,10 +278,6 @@ async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Resu
             .is_some_and(|error| error.is_conflict() || error.is_not_found());
         ensure!(has_changed && conflicts.next().is_some(), error);
     }
-}
-
-fn is_held_by_restore(volume: &Volume) -> Result<bool> {
-    Ok(Hold::of(&api::decode::from_value::<PersistentVolume>(&volume.0)?) == Some(Hold::Restore))
 }
 
 /// Fails if the eviction of `pods` would delete a claim, or leave them without replacements.

@@ -14,12 +14,12 @@ mod survey;
 mod tests;
 mod verdict;
 
+pub(crate) use defaults::path::WORK_PREFIX;
+
 pub(crate) use self::findings::{Finding, Impact};
 pub(crate) use self::survey::{RECONNECT_TIMEOUT, RESPONSE_TIMEOUT, Silence, Survey};
 pub(crate) use self::verdict::{Replica, Verdict};
 
-/// A move's work directory is `.move-ID-NAME`, beside the volume.
-pub(crate) const WORK_PREFIX: &str = ".move-";
 /// The name of the copy in a work directory.
 pub(crate) const STAGED: &str = "data";
 

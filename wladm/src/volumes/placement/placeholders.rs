@@ -26,7 +26,7 @@ use crate::volumes::workload::owner;
 
 const NAME: &str = "windlass-placeholder";
 /// The label with the stopped pod's UID. Our scheduler does not count the placeholder while that pod is on the node.
-const PLACEHOLDER_FOR: &str = "windlass.dev/placeholder-for";
+const PLACEHOLDER_FOR: &str = defaults::key::PLACEHOLDER_FOR;
 /// The annotation with the stopped pod's [`fingerprint`].
 const FINGERPRINT: &str = "windlass.dev/placement";
 /// The highest that a class may have, since a nomination does not count against pods of a higher priority.

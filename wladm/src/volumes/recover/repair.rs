@@ -45,7 +45,7 @@ pub(super) enum Action<'a> {
     Follow(Replica<'a>),
     /// Ends the verification of a volume that is in its place.
     Settle,
-    /// Lets the pods of a restored volume start, since its node cannot report it.
+    /// Ends the hold of a restored volume that its node cannot report, or whose claim has been deleted since.
     Unhold,
     /// Lets a deletion that a restore has held back go on, since the data is gone.
     Release,
@@ -69,7 +69,7 @@ pub(crate) fn has_work(survey: &Survey) -> bool {
 
 pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Action<'a>> {
     match survey.verdict(volume) {
-        _ if volume.is_being_reclaimed() => None,
+        _ if volume.is_being_reclaimed() => volume.awaits_verification().then_some(Action::Unhold),
         // A move that was undone after its commit has left records of that commit.
         Verdict::Proven(replica)
             if survey.deferred.contains(volume.name()) && volume.node() != Some(replica.node) =>
