@@ -108,7 +108,12 @@ impl VolumeManager {
         claims::check_mode(pod, name, &spec)?;
         if purpose == Purpose::Start {
             self.check_affinity(&volume)?;
-            if let Some(hold) = Hold::of(&volume).filter(|_| !self.users.is_user(pod.uid(), volume.name())) {
+
+            // A move or a backup waits for the present users. After a restore, even one of those may be a pod from the
+            // backup, whose host returns with a copy that was given up.
+            let applies =
+                |hold: &Hold| *hold == Hold::Restore || !self.users.is_user(pod.uid(), volume.name());
+            if let Some(hold) = Hold::of(&volume).filter(applies) {
                 return Err(format!("volume {} {hold}", volume.name()).into());
             }
         }

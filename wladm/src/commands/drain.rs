@@ -51,7 +51,7 @@ pub(super) async fn run(
     } else {
         evict().await?;
     }
-    match inventory::unfinished_move(client, Some(name)).await? {
+    match inventory::move_awaiting(client, name).await? {
         Some(unfinished) => bail!("{unfinished}: wait for that, and run the command again"),
         None => Ok(()),
     }

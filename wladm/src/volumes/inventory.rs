@@ -153,6 +153,15 @@ pub(crate) async fn unfinished_move(client: &Client, node: Option<&str>) -> Resu
     Ok((!journals.is_empty()).then(|| Vec::from_iter(journals.iter().map(Journal::to_string)).join("; ")))
 }
 
+/// Describes a move that needs `node` to stay up.
+pub(crate) async fn move_awaiting(client: &Client, node: &str) -> Result<Option<String>> {
+    let current = Journal::load(client).await?.filter(|journal| journal.involves(node));
+    let mut deferred = Journal::list_deferred(client).await?.into_iter();
+    let awaiting = deferred.find(|journal| !journal.volumes.is_empty() && journal.awaited_node() == node);
+
+    Ok(current.or(awaiting).map(|journal| journal.to_string()))
+}
+
 /// Whether the volume's data is on the node's disk, whoever provisioned it.
 pub(crate) fn is_stored_on(volume: &Volume, node: &Node) -> bool {
     if volume.is_built_in() {

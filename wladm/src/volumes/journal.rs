@@ -41,6 +41,9 @@ pub(crate) struct Journal {
     /// Set if a backup has only stopped the pods: when they resume at the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_deadline: Option<Timestamp>,
+    /// Whether the chosen node has given its copies to pods. It says whom a deferred move waits for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_installed: bool,
     #[serde(skip)]
     pub is_deferred: bool,
     #[serde(skip)]
@@ -82,7 +85,8 @@ impl fmt::Display for Journal {
             }
             Purpose::Move if self.is_deferred => write!(
                 formatter,
-                "the move of {names} from {source} to {target} waits for one of them (phase {phase:?}; both may have a copy in {})",
+                "the move of {names} from {source} to {target} waits for {} (phase {phase:?}; both may have a copy in {})",
+                self.awaited_node(),
                 self.work_directories().display()
             ),
             Purpose::Move => write!(
@@ -106,6 +110,7 @@ impl Journal {
             volumes: Vec::new(),
             phase: Phase::Copying,
             backup_deadline: None,
+            is_installed: false,
             is_deferred: false,
             resource_version: None,
         }
@@ -161,6 +166,11 @@ impl Journal {
     pub(super) async fn is_moving_on(client: &Client, nodes: &[&str]) -> Result<bool> {
         let current = Self::load(client).await?.filter(|journal| journal.purpose() == Purpose::Move);
         Ok(current.is_some_and(|journal| nodes.iter().any(|node| journal.involves(node))))
+    }
+
+    /// The node whose step a deferred move waits for.
+    pub(super) fn awaited_node(&self) -> &str {
+        if (self.phase == Phase::Aborted) == self.is_installed { &self.target } else { &self.source }
     }
 
     pub(super) fn involves(&self, node: &str) -> bool {

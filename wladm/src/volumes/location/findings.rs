@@ -109,6 +109,17 @@ impl Survey {
         if !matches!(self.verdict(volume), Verdict::Missing | Verdict::Unknown) {
             return self.misplaced(volume).map(|finding| finding.failure.to_string());
         }
+        // The host may have died in the middle of a move, whose other node still has a whole copy.
+        let mut copies =
+            self.ranked(volume).into_iter().filter(|entry| !entry.is_given_up).map(|entry| entry.copy);
+        if let Some(Replica { node, .. }) =
+            copies.find(|copy| copy.contents != Contents::Empty && volume.node() != Some(copy.node))
+        {
+            return Some(format!(
+                "{node} reports a copy, which may be newer than a backup. Remedy: {}",
+                self.choice(volume)
+            ));
+        }
         if let Some(failure) = self.superseded(volume) {
             return Some(failure.to_string());
         }

@@ -122,6 +122,8 @@ fn an_archive_fills_a_volume_only_if_no_disk_may_have_newer_data() {
         ("removed, data", true, false),
         ("to:w2:1, removed", true, false),
         ("staged:1, none", true, false),
+        ("off, to:w1:1 staged:1", false, false),
+        ("off, staged:1", false, true),
     ] {
         let mut survey = Survey::example(nodes);
         survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();

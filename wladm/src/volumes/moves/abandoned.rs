@@ -1,12 +1,12 @@
 //! A control plane's tasks that end the moves and stops whose commands have died or given up, so that no pod waits for
 //! an administrator.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::{Client, ListOptions, Target};
+use client::{Client, Key, ListOptions, Target};
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use process::Drain;
 use tracing::{debug, info, warn};
 
@@ -14,8 +14,8 @@ use super::coordinator;
 use super::live::Live;
 use super::mover::{self, Mover};
 use crate::backups::blocking::detached;
-use crate::cluster::NAMESPACE;
 use crate::cluster::watch::next_change;
+use crate::cluster::{self, NAMESPACE};
 use crate::node::host::Host;
 use crate::progress::Timeout;
 use crate::task::{HostWatch, spawn_restarting};
@@ -70,8 +70,11 @@ async fn watch_deferred(client: Client, current: HostWatch) -> Result<()> {
     while next_change(&mut events).await?.is_some() {
         while !Journal::list_deferred(&client).await?.is_empty() {
             let host = current.borrow().clone();
+            let started = Instant::now();
             detached(move || crate::block_on(end_deferred(&host))).await?;
-            tokio::time::sleep(DEFERRED_INTERVAL).await;
+
+            // A node that is stuck has taken long, and gets as much rest.
+            tokio::time::sleep(DEFERRED_INTERVAL + started.elapsed()).await;
         }
     }
     Ok(())
@@ -85,7 +88,9 @@ async fn end_deferred(host: &Host) -> Result<()> {
         // An earlier move's node may have taken long, and the user may have chosen other data meanwhile.
         let current = Journal::list_deferred(&client).await?.into_iter().find(|other| other.id == listed.id);
         let Some(mut journal) = current else { continue };
-        if mover::is_attended(host, &client, &journal).await?
+        let awaited = client.api::<Node>().get(&Key::new("", journal.awaited_node())).await?;
+        if awaited.is_some_and(|node| !cluster::is_ready(&node)) && !has_lost_node(&client, &journal).await?
+            || mover::is_attended(host, &client, &journal).await?
             || Journal::is_moving_on(&client, &[&journal.source, &journal.target]).await?
         {
             continue;
@@ -98,8 +103,20 @@ async fn end_deferred(host: &Host) -> Result<()> {
         match end.await {
             Ok(None) => info!(journal.source, journal.target, "ended a deferred move"),
             Ok(Some(loss)) => warn!("{loss}"),
-            Err(error) => debug!("cannot end a deferred move yet: {error:#}"),
+            Err(error) => {
+                debug!("cannot end a deferred move yet: {error:#}");
+                if journal.is_installed && !listed.is_installed {
+                    journal.save(&client).await?;
+                }
+            }
         }
     }
     Ok(())
+}
+
+/// Whether one of the move's nodes was removed, so that the other's step may no longer be due.
+async fn has_lost_node(client: &Client, journal: &Journal) -> Result<bool> {
+    let nodes = client.api::<Node>();
+    Ok(nodes.get(&Key::new("", &journal.source)).await?.is_none()
+        || nodes.get(&Key::new("", &journal.target)).await?.is_none())
 }

@@ -12,10 +12,10 @@ use tokio_rustls::client::TlsStream;
 use tracing::info;
 
 use super::disk::NodeDisk;
-use super::link;
 use super::protocol::{Operation, Request, Usage, read_frame, write_frame};
 use super::rsync::{self, Pass, Role};
 use super::steps::{self, Place};
+use super::{activity, link};
 use crate::backups::blocking::detached;
 use crate::node::host::Host;
 use crate::volumes::transfer::invitation::{self, PORT};
@@ -50,6 +50,8 @@ pub(crate) fn serve(host: &Host, invitation: &str) -> Result<()> {
 
 async fn execute(host: &Host, request: &Request, stream: &mut TlsStream<TcpStream>) -> Result<Value> {
     let disk = NodeDisk::open(host, request)?;
+    let work = |pid| request.wants_work.then(|| activity::io_bytes(pid))?;
+
     match request.operation {
         Operation::Measure => return Ok(json!(disk.used_bytes()?)),
         Operation::CheckSource => return Ok(json!(disk.check_source()?)),
@@ -68,8 +70,8 @@ async fn execute(host: &Host, request: &Request, stream: &mut TlsStream<TcpStrea
             let path = disk.path(if pass == Pass::First { Place::Live } else { Place::Staged });
             let send = async {
                 let direct = link::connect(stream, PORT, pass).await?;
-                let (socket, result) = rsync::start(Role::Sender, &path, disk.is_sized, pass, compress)?;
-                let (pumped, result) = tokio::join!(link::pump(stream, direct, socket), result);
+                let (socket, pid, result) = rsync::start(Role::Sender, &path, disk.is_sized, pass, compress)?;
+                let (pumped, result) = tokio::join!(link::pump(stream, direct, socket, || work(pid)), result);
                 result.and(pumped)
             };
             in_turn(send).await?;
@@ -77,10 +79,10 @@ async fn execute(host: &Host, request: &Request, stream: &mut TlsStream<TcpStrea
         Operation::Transfer { role: Role::Receiver, pass, compress } => {
             let receive = async {
                 let direct = link::accept(stream, (host.machine.address, PORT).into()).await?;
-                let (socket, result) =
+                let (socket, pid, result) =
                     rsync::start(Role::Receiver, &disk.work, disk.is_sized, pass, compress)?;
                 tokio::select! {
-                    results = async { tokio::join!(link::pump(stream, direct, socket), result) } => results.1.and(results.0),
+                    results = async { tokio::join!(link::pump(stream, direct, socket, || work(pid)), result) } => results.1.and(results.0),
                     full = watch_space(&disk) => full,
                     failed = write_back(&disk) => failed,
                 }

@@ -85,6 +85,8 @@ pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Re
             cluster.mark(&present, None).await?;
         }
     }
+
+    journal.is_installed = installed.is_ok();
     installed
 }
 

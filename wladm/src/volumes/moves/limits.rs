@@ -1,8 +1,9 @@
-//! How long a move waits for its nodes. rsync and the steps are silent while a disk works, so the limits grow with the
-//! volumes.
+//! How long a move waits for its nodes. The steps, and an earlier release's transfers, are silent while a disk works,
+//! so their limits grow with the volumes.
 
 use std::time::Duration;
 
+use super::meter::Paces;
 use super::protocol::Usage;
 use super::rsync::Pass;
 use super::steps::Step;
@@ -19,13 +20,21 @@ const HOLE_SPEEDUP: u64 = 50;
 const MAX_GROWTH: u64 = 4;
 const MIN_EXPECTED_BYTES: u64 = 64 << 20;
 const BYTES_PER_INODE: u64 = 4 << 10;
+/// Only the source vouches for its holes, so no more than this counts.
+const MAX_HOLE_BYTES: u64 = 1 << 40;
+/// Each of the two nodes counts a byte in its disk's cache, on the disk, and in the sockets between its processes.
+const IO_PER_BYTE: u64 = 8;
+/// rsync may walk through cached directories without any I/O.
+const MAX_SCAN_TIME: Duration = Duration::from_mins(10);
+/// An agent reports direct traffic once for each MiB, which takes this long on the slowest link.
+const REPORT_TIME: Duration = Duration::from_secs(64);
 const MAX_MEASURE_TIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// For a request that gives the disk little work.
     pub timeout: Duration,
-    /// The source has measured this, and the target has confirmed that it has the space.
+    /// The source has measured this, and the target has confirmed that it has the bytes and the inodes.
     pub usage: Usage,
 }
 
@@ -44,37 +53,29 @@ impl Limits {
         }
     }
 
-    pub(super) fn pass(&self, pass: Pass, is_compressed: bool) -> Pace {
+    pub(super) fn pass(&self, pass: Pass, is_compressed: bool) -> Paces {
         let Usage { bytes, apparent_bytes, inodes, .. } = self.usage;
-        let read_bytes = bytes.saturating_add(apparent_bytes / HOLE_SPEEDUP);
+        let hole_bytes = apparent_bytes.saturating_sub(bytes).min(MAX_HOLE_BYTES);
+        let size = bytes.saturating_add(inodes.saturating_mul(BYTES_PER_INODE));
+        let expected = size.saturating_mul(MAX_GROWTH).saturating_add(MIN_EXPECTED_BYTES);
 
         // A comparison, or a run of compressed zeros, may send nothing while it reads the whole volume.
         let is_steady = pass == Pass::First && !is_compressed;
-        let silence =
-            self.timeout + if is_steady { self.flush_time() } else { disk_time(read_bytes, inodes) };
+        let read_time = disk_time(bytes.saturating_add(hole_bytes / HOLE_SPEEDUP), inodes);
+        let pause = REPORT_TIME + if is_steady { self.flush_time() } else { read_time };
 
-        let size = read_bytes.saturating_add(inodes.saturating_mul(BYTES_PER_INODE));
-        let expected = size.saturating_mul(MAX_GROWTH).saturating_add(MIN_EXPECTED_BYTES);
-        Pace::at_least(MIN_BYTES_PER_SECOND, silence).up_to(expected)
+        let scan_time = disk_time(0, inodes).min(MAX_SCAN_TIME);
+        let work = expected.saturating_add(hole_bytes).saturating_mul(IO_PER_BYTE);
+        Paces {
+            is_steady,
+            work: Pace::at_least(MIN_BYTES_PER_SECOND, self.timeout + scan_time).up_to(work),
+            traffic: Pace::at_least(MIN_BYTES_PER_SECOND, self.timeout + pause).up_to(expected),
+            flush: Pace::fixed(self.timeout + self.flush_time()),
+        }
     }
 
     fn flush_time(&self) -> Duration {
-        disk_time(self.usage.bytes.min(MAX_DIRTY_BYTES), self.usage.inodes)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_volume_may_be_silent_for_longer_than_a_small_one() {
-        let silence = |bytes, pass| {
-            let usage = Usage { bytes, ..Usage::default() };
-            Limits { timeout: Duration::from_secs(30), usage }.pass(pass, false).remaining().as_secs()
-        };
-
-        assert_eq!([Pass::First, Pass::Final].map(|pass| silence(2 << 20, pass)), [31, 31]);
-        assert_eq!([Pass::First, Pass::Final].map(|pass| silence(50 << 30, pass)), [2078, 25_630]);
+        disk_time(self.usage.bytes.min(MAX_DIRTY_BYTES), 0)
+            + disk_time(0, self.usage.inodes).min(MAX_SCAN_TIME)
     }
 }

@@ -13,16 +13,17 @@ use process::tls;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink, split};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tracing::info;
 
-use super::protocol::{HEADER_BYTES, SENT_DIRECTLY, read_frame, write_frame};
+use super::protocol::{HEADER_BYTES, SENT_DIRECTLY, WORK, read_frame, write_frame};
 use super::rsync::Pass;
 use crate::volumes::transfer::invitation;
 
 const BUFFER_BYTES: usize = 128 << 10;
 const REPORT_BYTES: usize = 1 << 20;
+const WORK_INTERVAL: Duration = Duration::from_secs(2);
 /// Outlasts a lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Where a firewall drops the connection, the pods are stopped for this much longer.
@@ -90,11 +91,13 @@ pub(super) async fn connect(relay: &mut impl Relay, port: u16, pass: Pass) -> Re
     Ok(direct.inspect_err(|error| info!("sending a volume through the control plane: {error:#}")).ok())
 }
 
-/// Runs until rsync's output ends. If its socket fails, its exit status has the cause.
+/// Runs until rsync's output ends. If its socket fails, its exit status has the cause. `work` returns the
+/// bytes of its I/O, if those are to be reported.
 pub(super) async fn pump(
     relay: &mut impl Relay,
     direct: Option<Direct>,
     mut rsync: UnixStream,
+    work: impl Fn() -> Option<u64>,
 ) -> Result<()> {
     let (from_relay, mut to_relay) = split(relay);
     let (from_peer, mut to_peer) = direct.map(split).unzip();
@@ -102,7 +105,24 @@ pub(super) async fn pump(
     let output = async {
         let mut frame = vec![0; HEADER_BYTES + BUFFER_BYTES];
         let mut unreported = 0;
-        while let Ok(count @ 1..) = from_rsync.read(&mut frame[HEADER_BYTES..]).await {
+        let mut reported_work = 0;
+        let mut ticks = interval(WORK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let read = tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    let Some(total) = work() else { continue };
+                    let new = total.saturating_sub(reported_work).min((WORK - 1).into());
+                    reported_work += new;
+                    to_relay.write_u32(SENT_DIRECTLY | WORK | u32::try_from(new)?).await?;
+                    to_relay.flush().await?;
+                    continue;
+                }
+                read = from_rsync.read(&mut frame[HEADER_BYTES..]) => read,
+            };
+            let Ok(count @ 1..) = read else { break };
+
             if let Some(to_peer) = &mut to_peer {
                 to_peer.write_all(&frame[HEADER_BYTES..][..count]).await?;
                 to_peer.flush().await?;
@@ -150,8 +170,7 @@ fn buffered(socket: TcpStream) -> Result<BufReader<TcpStream>> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
+    use crate::volumes::moves::meter::Meter;
     use tokio::io::{DuplexStream, duplex};
 
     use super::*;
@@ -168,7 +187,7 @@ mod tests {
             tokio::try_join!(out.write_all(&sent), input.read_exact(&mut received)).unwrap();
             assert!(sent == received);
         };
-        tokio::join!(pump(relay, direct, ours), rsync).0.unwrap();
+        tokio::join!(pump(relay, direct, ours, || Some(7)), rsync).0.unwrap();
         write_frame(relay, &[]).await.unwrap();
         is_direct
     }
@@ -199,13 +218,14 @@ mod tests {
                 let direct = connect(&mut source, address.port(), Pass::First).await.unwrap();
                 exchange(&mut source, direct).await
             };
-            let bytes = Cell::new(0);
-            let there = forward(&mut from_source, to_target, &bytes);
-            let back = forward(&mut from_target, to_source, &bytes);
+            let meter = Meter::default();
+            let there = forward(&mut from_source, to_target, &meter.source);
+            let back = forward(&mut from_target, to_source, &meter.target);
             let (received, sent, there, back) = tokio::join!(receive, send, there, back);
             there.and(back).unwrap();
             assert_eq!([received, sent], [case == "direct"; 2], "{case}");
-            assert!(bytes.get() > 2 * REPORT_BYTES as u64, "{case}");
+            assert!(meter.sent() > 2 * REPORT_BYTES as u64, "{case}");
+            assert_eq!([meter.source.work.get(), meter.target.work.get()], [Some(7); 2], "{case}");
         }
     }
 }

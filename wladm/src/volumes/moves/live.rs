@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 
 use super::coordinator::Cluster;
 use super::limits::Limits;
+use super::meter::Meter;
 use super::protocol::{self, Operation, Request, Usage};
 use super::rsync::{Pass, Role};
 use super::steps::Step;
@@ -165,15 +166,15 @@ impl Cluster for Live {
                 (node, Request::of_move(journal, node, volume, Operation::Transfer { role, pass, compress }))
             });
         let verb = if pass == Pass::First { "Copying" } else { "Comparing" };
-        let bytes = Cell::new(0);
+        let meter = Meter::default();
         let report = async {
             loop {
-                self.show(&format!("{verb} {}: {} sent", volume.label(), space::display(bytes.get()))).await;
+                self.show(&format!("{verb} {}: {} sent", volume.label(), space::display(meter.sent()))).await;
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
             }
         };
         tokio::select! {
-            result = protocol::connect(&self.transfers, ends, self.limits().pass(pass, compress), &bytes) => result,
+            result = protocol::connect(&self.transfers, ends, self.limits().pass(pass, compress), &meter) => result,
             never = report => never,
         }
     }

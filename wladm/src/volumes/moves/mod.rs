@@ -12,10 +12,12 @@ pub(crate) mod protocol;
 pub(super) mod live;
 pub(super) mod steps;
 
+mod activity;
 mod coordinator;
 pub(crate) mod disk;
 mod limits;
 mod link;
+mod meter;
 mod rsync;
 #[cfg(test)]
 mod simulation;

@@ -3,7 +3,6 @@
 //! A connection carries frames: a big-endian 32-bit length and the data. The coordinator sends a [`Request`]. The agent
 //! sends rsync's output if there is any, an empty frame, and its result. rsync's input follows the request, unframed.
 
-use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,20 +17,21 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
+use super::meter::{Counters, Meter, Paces};
 use super::rsync::{Pass, Role};
 use super::steps::Step;
 use crate::cluster;
 use crate::terminal::excerpt;
 use crate::volumes::journal::Journal;
 use crate::volumes::model::Volume;
-use crate::volumes::transfer::pace::Pace;
 use crate::volumes::transfer::{MOVE_INVITATION, Transfers};
 
 pub(super) const HEADER_BYTES: usize = size_of::<u32>();
 /// Set in the length of a frame that only reports progress, since its data has bypassed the coordinator.
 pub(super) const SENT_DIRECTLY: u32 = 1 << 31;
+/// Set beside [`SENT_DIRECTLY`] if the bytes are those of rsync's I/O.
+pub(super) const WORK: u32 = 1 << 30;
 const MAX_FRAME_BYTES: usize = 4 << 20;
-const PACE_INTERVAL: Duration = Duration::from_secs(1);
 const READY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +45,9 @@ pub(crate) struct Request {
     /// For the nodes' records. An earlier release's coordinator sends none.
     #[serde(default)]
     pub ends: Option<Ends>,
+    /// Whether the coordinator knows the frames with [`WORK`].
+    #[serde(default)]
+    pub wants_work: bool,
 }
 
 /// The two nodes of a move.
@@ -83,7 +86,14 @@ pub(crate) struct Usage {
 impl Request {
     /// A request to the volume's node, outside any move.
     pub(crate) fn new(volume: &Volume, operation: Operation) -> Self {
-        Self { id: 0, volume: volume.clone(), path: volume.path().to_owned(), operation, ends: None }
+        Self {
+            id: 0,
+            volume: volume.clone(),
+            path: volume.path().to_owned(),
+            operation,
+            ends: None,
+            wants_work: true,
+        }
     }
 
     /// A request to the source or the target of a move.
@@ -107,32 +117,32 @@ pub(crate) async fn call<T: DeserializeOwned>(
     limit: Duration,
 ) -> Result<T> {
     let stream = open(transfers, node, &request).await?;
-    let bytes = Cell::default();
+    let counters = Counters::default();
 
-    match timeout(limit, relay(transfers, node, stream, tokio::io::sink(), &bytes)).await {
+    match timeout(limit, relay(transfers, node, stream, tokio::io::sink(), &counters)).await {
         Ok(result) => result?,
         Err(_) => Err(transfers.give_up(node, anyhow!("the agent of {node} did not respond in {limit:.0?}"))),
     }
 }
 
-/// Connects the rsync processes of two nodes, and counts the bytes between them.
+/// Connects the rsync processes of two nodes, and counts their progress.
 pub(super) async fn connect(
     transfers: &Transfers,
     ends: [(&str, Request); 2],
-    pace: Pace,
-    bytes: &Cell<u64>,
+    paces: Paces,
+    meter: &Meter,
 ) -> Result<()> {
     let [(source, send), (target, receive)] = ends;
     let (from_source, to_source) = split(open(transfers, source, &send).await?);
     let (from_target, to_target) = split(open(transfers, target, &receive).await?);
 
     let exchange = try_join(
-        relay::<()>(transfers, source, from_source, to_target, bytes),
-        relay::<()>(transfers, target, from_target, to_source, bytes),
+        relay::<()>(transfers, source, from_source, to_target, &meter.source),
+        relay::<()>(transfers, target, from_target, to_source, &meter.target),
     );
     let results = tokio::select! {
         results = exchange => results,
-        () = stall(pace, bytes) => {
+        () = meter.stall(paces) => {
             bail!("the transfer from {source} to {target} has stalled. If a disk is only slow, raise --timeout")
         }
     };
@@ -157,26 +167,21 @@ pub(super) async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<V
 pub(super) async fn forward(
     input: &mut (impl AsyncRead + Unpin),
     mut out: impl AsyncWrite + Unpin,
-    bytes: &Cell<u64>,
+    Counters { sent, work, .. }: &Counters,
 ) -> Result<()> {
     while let length @ 1.. = input.read_u32().await? {
-        bytes.set(bytes.get().saturating_add(u64::from(length & !SENT_DIRECTLY)));
+        if length >= SENT_DIRECTLY | WORK {
+            work.set(Some(work.get().unwrap_or(0).saturating_add(u64::from(length % WORK))));
+            continue;
+        }
+
+        sent.set(sent.get().saturating_add(u64::from(length & !SENT_DIRECTLY)));
         if length & SENT_DIRECTLY == 0 {
             let data = read_data(input, length as usize).await?;
             out.write_all(&data).await.and(out.flush().await).context("cannot write to the other node")?;
         }
     }
     Ok(out.shutdown().await?)
-}
-
-/// Returns once `bytes` no longer keeps the pace.
-async fn stall(mut pace: Pace, bytes: &Cell<u64>) {
-    let mut counted = 0;
-    while !pace.remaining().is_zero() {
-        sleep(PACE_INTERVAL).await;
-        pace.record(PACE_INTERVAL, bytes.get() - counted);
-        counted = bytes.get();
-    }
 }
 
 async fn read_data(input: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Vec<u8>> {
@@ -200,13 +205,15 @@ async fn relay<T: DeserializeOwned>(
     node: &str,
     mut input: impl AsyncRead + Unpin,
     out: impl AsyncWrite + Unpin,
-    bytes: &Cell<u64>,
+    counters: &Counters,
 ) -> Result<Result<T>> {
     let lost = || format!("the exchange with the agent of {node} failed");
     let exchange = async {
-        forward(&mut input, out, bytes).await.with_context(lost)?;
+        forward(&mut input, out, counters).await.with_context(lost)?;
         let result: Result<T, String> =
             serde_json::from_slice(&read_frame(&mut input).await.with_context(lost)?)?;
+        // After a failure, no flush follows that would be worth a wait.
+        counters.has_ended.set(result.is_ok());
         Ok(result.map_err(|why| anyhow!("{node}: {}", excerpt(&why))))
     };
     let unready = async {
@@ -221,40 +228,5 @@ async fn relay<T: DeserializeOwned>(
     tokio::select! {
         result = exchange => result,
         () = unready => bail!("the node {node} is no longer Ready"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{duplex, sink};
-    use tokio::time::Instant;
-
-    use super::*;
-
-    /// The seconds after which a transfer of 100 MiB stalls whose agent reports `reported` bytes each second.
-    async fn stalls_after(reported: u32) -> u64 {
-        let (mut agent, mut coordinator) = duplex(64);
-        let report = async {
-            loop {
-                agent.write_u32(SENT_DIRECTLY | reported).await.unwrap();
-                sleep(PACE_INTERVAL).await;
-            }
-        };
-
-        let bytes = Cell::new(0);
-        let started = Instant::now();
-        tokio::select! {
-            () = stall(Pace::at_least(16 << 10, Duration::from_mins(1)).up_to(100 << 20), &bytes) => {}
-            result = forward(&mut coordinator, sink(), &bytes) => panic!("{result:?}"),
-            () = report => {}
-        }
-        started.elapsed().as_secs()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn neither_empty_nor_endless_reports_keep_a_transfer_alive() {
-        assert_eq!(stalls_after(0).await, 60);
-        assert_eq!(stalls_after(1 << 30).await, 61);
-        assert!(stalls_after(64 << 10).await > 1600, "a slow link carries the whole volume");
     }
 }

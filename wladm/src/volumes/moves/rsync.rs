@@ -52,14 +52,14 @@ pub(super) fn ensure_installed() -> Result<()> {
     Ok(())
 }
 
-/// Returns rsync's connection, and a future for its result. Dropping that kills it.
+/// Returns rsync's connection, the PID of its jail, and a future for its result. Dropping that kills it.
 pub(super) fn start(
     role: Role,
     path: &Path,
     is_image: bool,
     pass: Pass,
     compress: bool,
-) -> Result<(UnixStream, impl Future<Output = Result<()>> + use<>)> {
+) -> Result<(UnixStream, u32, impl Future<Output = Result<()>> + use<>)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     let mut rsync = Command::new("unshare");
     rsync.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").kill_on_drop(true);
@@ -93,6 +93,7 @@ pub(super) fn start(
         }
     }
     let mut child = rsync.spawn().map_err(|error| command::spawn_error("unshare", error))?;
+    let pid = child.id().expect("it has not been awaited");
     let result = async move {
         let mut stderr = child.stderr.take().expect("it is piped");
         let mut message = Vec::new();
@@ -108,7 +109,7 @@ pub(super) fn start(
         Ok(())
     };
     ours.set_nonblocking(true)?;
-    Ok((UnixStream::from_std(ours)?, result))
+    Ok((UnixStream::from_std(ours)?, pid, result))
 }
 
 #[cfg(test)]
@@ -117,8 +118,8 @@ mod tests {
 
     async fn copy(root: &Path, is_image: bool, pass: Pass) {
         let compress = is_image || pass == Pass::First;
-        let (mut one, sent) = start(Role::Sender, &root.join("from"), is_image, pass, compress).unwrap();
-        let (mut other, received) =
+        let (mut one, _, sent) = start(Role::Sender, &root.join("from"), is_image, pass, compress).unwrap();
+        let (mut other, _, received) =
             start(Role::Receiver, &root.join("to"), is_image, pass, compress).unwrap();
         let relay = async move { tokio::io::copy_bidirectional(&mut one, &mut other).await };
         let (sent, received, _) = tokio::join!(sent, received, relay);

@@ -189,6 +189,7 @@ impl<'a> Repairer<'a> {
             volumes: vec![volume.clone()],
             phase: Phase::Committed,
             backup_deadline: None,
+            is_installed: false,
             is_deferred: false,
             resource_version: None,
         };

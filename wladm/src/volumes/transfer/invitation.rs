@@ -5,19 +5,20 @@
 //! from a server with an API server's certificate.
 //!
 //! The host's commands and tasks share the port, so that none waits for another's node. The kernel gives a connection
-//! to any of them, and one that did not invite it closes it. Each therefore repeats its invitation until it is answered.
+//! to any of them, and one that did not invite it closes it. The agent then connects again. An earlier release's
+//! agent does not, so an invitation is repeated until it is answered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Error, Result, anyhow, ensure};
+use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use client::Client;
 use futures_util::StreamExt;
 use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
 use process::tls;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -35,6 +36,7 @@ use crate::node::leaves;
 pub(crate) const PORT: u16 = 10241;
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_DIALS: usize = 8;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
@@ -100,7 +102,18 @@ pub(crate) async fn dial(host: &Host, invitation: &str) -> Result<ClientStream<T
     let server = host.cluster.control_planes.iter().find(|one| one.name == name);
     let addresses = host.endpoints_of(server.context("the invitation names no control plane")?, PORT);
 
-    let connected = async { timeout(INVITATION_TIMEOUT, connect(host, &addresses, invitation)).await? };
+    let reach_inviter = async {
+        for _ in 0..MAX_DIALS {
+            // The inviter sends its request at once.
+            let mut stream = connect(host, &addresses, invitation).await?;
+            if stream.fill_buf().await.is_ok_and(|request| !request.is_empty()) {
+                return Ok(stream);
+            }
+        }
+        bail!("it does not accept the invitation")
+    };
+
+    let connected = async { timeout(INVITATION_TIMEOUT, reach_inviter).await? };
     connected.await.with_context(|| format!("cannot connect to {}", crate::text::comma_separated(&addresses)))
 }
 

@@ -505,3 +505,20 @@ fn a_volume_must_be_both_in_use_and_attached() {
         assert_eq!(super::check_attached(&serde_json::from_value(status).unwrap(), "v").is_ok(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_hold_keeps_new_pods_out_and_that_of_a_restore_also_earlier_users() {
+    use api::local_volume::{HELD_FOR, Hold, MOVING_TO};
+
+    let node = TestNode::new().await;
+    let [user, newcomer] = ["a", "b"].map(|uid| pod(uid, json!({})));
+    node.mount(&user).await.unwrap();
+
+    for (hold, admits_user) in [(Hold::Move, true), (Hold::Backup, true), (Hold::Restore, false)] {
+        let annotations = json!({MOVING_TO: "n1", HELD_FOR: hold.reason()});
+        node.api.merge("persistentvolumes/pv", &json!({"metadata": {"annotations": annotations}}));
+
+        assert_eq!(Hold::in_message(&node.mount(&newcomer).await.unwrap_err()), Some(hold));
+        assert_eq!(node.mount(&user).await.is_ok(), admits_user, "{hold:?}");
+    }
+}

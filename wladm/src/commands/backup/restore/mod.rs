@@ -310,8 +310,8 @@ async fn report(
     let is_in_bucket = host.cluster.config.backup.s3.is_some() && as_s3_url(&archive.path).is_some();
     let has_schedule = host.cluster.config.backup.volumes.is_some();
     if archive.manifest.has_volumes || is_in_bucket && has_schedule {
-        // The bucket may have better copies than this archive.
-        let flags = match is_in_bucket {
+        // The bucket, or a host that was a member, may have better copies than this archive.
+        let flags = match is_in_bucket || is_in_place {
             true => source.flags(),
             false => command!("--archive {} {}", archive.path.display(), built(&source.flags())),
         };

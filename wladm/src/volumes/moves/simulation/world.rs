@@ -353,6 +353,10 @@ impl Cluster for World {
 
     async fn defer(&self, journal: &Journal) -> Result<()> {
         self.send(None)?;
+        if let State { liar: Some(liar), faults: 1, .. } = *self.state.borrow() {
+            assert_eq!(journal.awaited_node(), NODES[liar], "{}", self.name);
+        }
+
         let deferred = Journal { is_deferred: true, ..journal.clone() };
         self.call(None, |state| Ok(state.deferred.get_or_insert(deferred).id))?;
         self.forget(journal).await
