@@ -67,6 +67,11 @@ impl History {
         self.0.last().map_or(0, |event| event.generation)
     }
 
+    /// The node to which the last event gave the data.
+    pub(crate) fn node(&self) -> Option<&str> {
+        Some(&self.0.last()?.node)
+    }
+
     /// The history after a move of all the data.
     pub(crate) fn moved(self, source: &str, target: &str) -> Self {
         let predecessor = Predecessor { generation: self.generation(), backup: None };

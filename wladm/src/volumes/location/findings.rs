@@ -169,9 +169,11 @@ impl Survey {
             commands(true).map(|commands| format!(". To return to data that was given up, run {commands}")),
         );
 
-        let home = volume.node().unwrap_or_default();
-        match self.silence(home) {
-            Some(why) => format!("{}. If this lasts, {choice}", end_silence(home, why)),
+        // After a restore, the history may know of a later node than the PersistentVolume.
+        let history = self.history(volume);
+        let mut awaited = volume.node().into_iter().chain(history.node().filter(|_| volume.is_unverified()));
+        match awaited.find_map(|node| Some((node, self.silence(node)?))) {
+            Some((node, why)) => format!("{}. If this lasts, {choice}", end_silence(node, why)),
             None => choice,
         }
     }

@@ -170,7 +170,7 @@ fn a_copy_that_a_recovery_gave_up_comes_after_all_others() {
         ("removed, to:w1:1 staged:1", "w2", false, "Missing", "`wladm volume recover w1`"),
         ("off, data", "w2", false, "Unknown", ""),
         ("data, data", "w2", true, "InPlace", ""),
-        ("data, off", "w1", true, "GivenUp", "use a backup, given up, --node w1`"),
+        ("data, off", "w1", true, "GivenUp", "start w2, use a backup, given up, --node w1`"),
         ("data, data", "w1", true, "GivenUp", "--node w2 --force`, use a backup, given up, --node w1`"),
         // Nothing vouches for a third node's directory, or for one that an earlier release has moved.
         ("off, data, data", "w2", false, "Elsewhere", "--node w3, --from-backup, given up, --node w2"),

@@ -511,6 +511,8 @@ async fn a_hold_keeps_new_pods_out_and_that_of_a_restore_also_earlier_users() {
     use api::local_volume::{HELD_FOR, Hold, MOVING_TO};
 
     let node = TestNode::new().await;
+    let data = tempfile::tempdir().unwrap();
+    node.change_volume(json!({"csi": null, "hostPath": {"path": data.path()}}));
     let [user, newcomer] = ["a", "b"].map(|uid| pod(uid, json!({})));
     node.mount(&user).await.unwrap();
 
