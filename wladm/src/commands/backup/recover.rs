@@ -103,6 +103,10 @@ impl Recovery {
         let homes = plan.values().flatten().filter_map(Volume::node);
         let mut down =
             BTreeSet::from_iter(homes.chain(stranded.recovered.iter().filter_map(Volume::recovered_from)));
+        // After a restore, a volume may have moved to any node that is down, so the user gives up all of those.
+        if plan.values().flatten().any(Volume::is_unverified) {
+            down.extend(loss.nodes.iter().map(String::as_str));
+        }
         down.retain(|node| runtime.block_on(ensure_down(client, node)).is_ok());
         if !plan.is_empty() {
             self.confirm(&plan, &down)?;

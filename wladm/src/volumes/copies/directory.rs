@@ -110,8 +110,14 @@ impl Directory {
 
     /// The volume's history. Unless a restore has rolled its PersistentVolume back, that knows all.
     pub(crate) fn history(&self, volume: &Volume) -> History {
-        let archived = self.archives.values().filter_map(|stored| stored.copy(volume)?.history.as_ref());
-        archived.filter(|_| volume.is_unverified()).fold(volume.history(), History::caught_up_with)
+        if !volume.is_unverified() {
+            return volume.history();
+        }
+
+        // An older archive may be of a branch that the cluster has left since.
+        let mut copies = self.archives.values().rev().filter_map(|stored| stored.copy(volume));
+        let newest = copies.find(|copy| !copy.unverified).and_then(|copy| copy.history.clone());
+        volume.history().caught_up_with(&newest.unwrap_or_default())
     }
 
     /// The copies of a volume that can be read now and outlast its host, the best first.

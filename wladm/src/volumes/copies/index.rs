@@ -43,6 +43,9 @@ pub(crate) struct VolumeCopy {
     /// `None` in the index of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
+    /// Whether a restore had rolled `history` back, and the disks were not compared yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unverified: bool,
 }
 
 impl Index {
@@ -54,6 +57,7 @@ impl Index {
                 consistency: entry.consistency()?,
                 group: entry.copy()?.group.clone(),
                 history: Some(entry.volume().history()),
+                unverified: entry.volume().awaits_verification(),
             })
         };
         Ok(Self {
@@ -92,6 +96,7 @@ impl Index {
             },
             group: copy.group.clone(),
             history: copy.history.clone(),
+            unverified: copy.unverified,
         };
         Self { copies: self.copies.iter().map(redact).collect(), ..self.clone() }
     }

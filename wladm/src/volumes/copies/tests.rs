@@ -61,6 +61,7 @@ fn archive(host: &Host, number: usize, words: &str) -> (Name, Option<Index>) {
         },
         group: words.contains("together").then(|| "pvc-db1".to_owned()),
         history: Some(History::default()),
+        unverified: false,
     };
     let index = Index {
         cluster_id: name.cluster_id.clone().unwrap(),
@@ -450,5 +451,27 @@ fn a_cluster_knows_the_archives_of_all_its_ancestors_until_it_left_them() {
         (start(990), 2000, true),
     ] {
         assert_eq!(ancestry.includes(writer, day(written)), expected, "{writer:?} {written}");
+    }
+}
+
+#[test]
+fn a_restored_volume_learns_its_history_from_the_newest_verified_copy() {
+    let (_root, [host, _]) = control_planes();
+    let recovered = History::default().then(Kind::Recovery, "w2", None, &["w1"]);
+    let mut volume = database("w1");
+    volume.0["metadata"]["labels"] = Volume::unverified(None)["metadata"]["labels"].take();
+
+    for (number, history, unverified, expected) in [
+        (1, &recovered, false, &recovered),
+        (2, &History::default(), true, &recovered),
+        (3, &History::default(), false, &History::default()),
+    ] {
+        let path = plant(&host, number, "db1").path(&host);
+        let mut index = Index::read(&path).unwrap().unwrap();
+        index.copies[0] =
+            VolumeCopy { history: Some(history.clone()), unverified, ..index.copies[0].clone() };
+        index.write(&path).unwrap();
+
+        assert_eq!(directory(&[&host]).history(&volume), *expected, "day {number}");
     }
 }

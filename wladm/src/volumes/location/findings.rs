@@ -64,6 +64,16 @@ impl Survey {
         let holders = || Vec::from_iter(self.ranked(volume).iter().map(|entry| entry.copy.node.to_owned()));
 
         let failure = match self.verdict(volume) {
+            Verdict::InPlace if volume.awaits_verification() && !volume.is_unverified() => Failure::new(
+                "VolumeHeld",
+                format!(
+                    "an earlier release has verified {label} after a restore, and has not let its pods start"
+                ),
+                format!(
+                    "run `{}` on a control plane",
+                    command!("wladm volume adopt {} --node {}", volume.name(), home)
+                ),
+            ),
             Verdict::InPlace | Verdict::Unknown | Verdict::Changing => return None,
             Verdict::Proven(Replica { node, .. }) => Failure::new(
                 "VolumeMoved",

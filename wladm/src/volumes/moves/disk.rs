@@ -217,7 +217,7 @@ impl<'a> NodeDisk<'a> {
             let length = numbers.next().unwrap_or(0);
             let links = numbers.next().filter(|_| !line.ends_with('d')).unwrap_or(1);
             usage.bytes += bytes / links.max(1);
-            usage.apparent_bytes = usage.apparent_bytes.saturating_add(length / links.max(1));
+            usage.apparent_bytes = usage.apparent_bytes.saturating_add(length);
             usage.inodes += 1;
             usage.largest_file = usage.largest_file.max(bytes);
         }

@@ -1,4 +1,4 @@
-//! How long a move waits for its nodes. The steps, and an earlier release's transfers, are silent while a disk works,
+//! How long a move waits for its nodes. The steps, and transfers that are relayed or of an earlier release, are silent while a disk works,
 //! so their limits grow with the volumes.
 
 use std::time::Duration;
@@ -26,7 +26,7 @@ const MAX_HOLE_BYTES: u64 = 1 << 40;
 const IO_PER_BYTE: u64 = 8;
 /// rsync may walk through cached directories without any I/O.
 const MAX_SCAN_TIME: Duration = Duration::from_mins(10);
-/// An agent reports direct traffic once for each MiB, which takes this long on the slowest link.
+/// An earlier release's agent reports direct traffic once for each MiB, which takes this long on the slowest link.
 const REPORT_TIME: Duration = Duration::from_secs(64);
 const MAX_MEASURE_TIME: Duration = Duration::from_hours(1);
 
@@ -64,7 +64,8 @@ impl Limits {
         let read_time = disk_time(bytes.saturating_add(hole_bytes / HOLE_SPEEDUP), inodes);
         let pause = REPORT_TIME + if is_steady { self.flush_time() } else { read_time };
 
-        let scan_time = disk_time(0, inodes).min(MAX_SCAN_TIME);
+        // In a steady pass, the target has no work while the source reads a large directory.
+        let scan_time = disk_time(0, inodes).min(if is_steady { MAX_MEASURE_TIME } else { MAX_SCAN_TIME });
         let work = expected.saturating_add(hole_bytes).saturating_mul(IO_PER_BYTE);
         Paces {
             is_steady,

@@ -4,6 +4,7 @@
 //! The agents agree on the route through the control plane. The target sends an [`Offer`], and the source responds with
 //! one byte that says whether it has connected.
 
+use std::cell::Cell;
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use process::tls;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink, split};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tracing::info;
 
@@ -22,8 +24,7 @@ use super::rsync::Pass;
 use crate::volumes::transfer::invitation;
 
 const BUFFER_BYTES: usize = 128 << 10;
-const REPORT_BYTES: usize = 1 << 20;
-const WORK_INTERVAL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Outlasts a lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Where a firewall drops the connection, the pods are stopped for this much longer.
@@ -104,43 +105,28 @@ pub(super) async fn pump(
     let (mut from_rsync, to_rsync) = rsync.split();
     let output = async {
         let mut frame = vec![0; HEADER_BYTES + BUFFER_BYTES];
-        let mut unreported = 0;
-        let mut reported_work = 0;
-        let mut ticks = interval(WORK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let read = tokio::select! {
-                biased;
-                _ = ticks.tick() => {
-                    let Some(total) = work() else { continue };
-                    let new = total.saturating_sub(reported_work).min((WORK - 1).into());
-                    reported_work += new;
-                    to_relay.write_u32(SENT_DIRECTLY | WORK | u32::try_from(new)?).await?;
-                    to_relay.flush().await?;
-                    continue;
-                }
-                read = from_rsync.read(&mut frame[HEADER_BYTES..]) => read,
-            };
-            let Ok(count @ 1..) = read else { break };
-
-            if let Some(to_peer) = &mut to_peer {
-                to_peer.write_all(&frame[HEADER_BYTES..][..count]).await?;
-                to_peer.flush().await?;
-                unreported += count;
-                if unreported >= REPORT_BYTES {
-                    to_relay.write_u32(SENT_DIRECTLY | u32::try_from(unreported)?).await?;
-                    unreported = 0;
-                }
-            } else {
+        let Some(to_peer) = &mut to_peer else {
+            // Reports of work would queue behind the data, and so be missing just when the other node is busy.
+            while let Ok(count @ 1..) = from_rsync.read(&mut frame[HEADER_BYTES..]).await {
                 frame[..HEADER_BYTES].copy_from_slice(&u32::try_from(count)?.to_be_bytes());
                 to_relay.write_all(&frame[..HEADER_BYTES + count]).await?;
+                to_relay.flush().await?;
             }
-            to_relay.flush().await?;
-        }
-        if let Some(to_peer) = &mut to_peer {
-            to_peer.shutdown().await?;
-        }
-        anyhow::Ok(())
+            return Ok(());
+        };
+
+        let sent = Cell::new(0);
+        let (running, ended) = oneshot::channel();
+        let send = async {
+            let _running = running;
+            while let Ok(count @ 1..) = from_rsync.read(&mut frame).await {
+                to_peer.write_all(&frame[..count]).await?;
+                to_peer.flush().await?;
+                sent.set(sent.get() + count as u64);
+            }
+            anyhow::Ok(to_peer.shutdown().await?)
+        };
+        tokio::try_join!(send, report(&mut to_relay, &sent, work, ended)).map(drop)
     };
     let result = match from_peer {
         // Closing with unread input would reset the connection, and lose the last output.
@@ -151,6 +137,32 @@ pub(super) async fn pump(
         },
     };
     result.context("the connection broke")
+}
+
+/// Tells the control plane of the bytes that bypass it, and of rsync's I/O, until `ended` is closed.
+async fn report(
+    relay: &mut (impl AsyncWrite + Unpin),
+    sent: &Cell<u64>,
+    work: impl Fn() -> Option<u64>,
+    mut ended: oneshot::Receiver<()>,
+) -> Result<()> {
+    let mut reported = [0; 2];
+    let mut is_last = false;
+    loop {
+        let totals = [(SENT_DIRECTLY, Some(sent.get())), (SENT_DIRECTLY | WORK, work())];
+        for ((flags, total), reported) in totals.into_iter().zip(&mut reported) {
+            let Some(total) = total else { continue };
+            let new = total.saturating_sub(*reported).min((WORK - 1).into());
+            *reported += new;
+            relay.write_u32(flags | u32::try_from(new)?).await?;
+        }
+        relay.flush().await?;
+
+        if is_last {
+            return Ok(());
+        }
+        is_last = timeout(REPORT_INTERVAL, &mut ended).await.is_ok();
+    }
 }
 
 /// Reads `input` to its end, even if rsync has exited.
@@ -176,12 +188,14 @@ mod tests {
     use super::*;
     use crate::volumes::moves::protocol::forward;
 
+    const MIB: usize = 1 << 20;
+
     /// Stands in for an agent and its rsync. Returns whether the route was direct.
     async fn exchange(relay: &mut DuplexStream, direct: Option<Direct>) -> bool {
         let is_direct = direct.is_some();
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let rsync = async move {
-            let sent = b"1234567".repeat(REPORT_BYTES / 4);
+            let sent = b"1234567".repeat(MIB / 4);
             let mut received = vec![0; sent.len()];
             let (mut input, mut out) = theirs.split();
             tokio::try_join!(out.write_all(&sent), input.read_exact(&mut received)).unwrap();
@@ -224,8 +238,12 @@ mod tests {
             let (received, sent, there, back) = tokio::join!(receive, send, there, back);
             there.and(back).unwrap();
             assert_eq!([received, sent], [case == "direct"; 2], "{case}");
-            assert!(meter.sent() > 2 * REPORT_BYTES as u64, "{case}");
-            assert_eq!([meter.source.work.get(), meter.target.work.get()], [Some(7); 2], "{case}");
+            assert!(meter.sent() > 2 * MIB as u64, "{case}");
+            assert_eq!(
+                [meter.source.work.get(), meter.target.work.get()],
+                [(case == "direct").then_some(7); 2],
+                "{case}"
+            );
         }
     }
 }

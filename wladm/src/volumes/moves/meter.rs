@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Counters {
     /// The bytes that it has sent to the other.
     pub sent: Cell<u64>,
-    /// The bytes of its rsync's I/O; `None` for an earlier release's agent.
+    /// The bytes of its rsync's I/O; `None` for an earlier release's agent, and if the data is relayed.
     pub work: Cell<Option<u64>>,
     pub has_ended: Cell<bool>,
 }

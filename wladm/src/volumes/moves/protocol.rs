@@ -76,7 +76,7 @@ pub(crate) enum Operation {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Usage {
     pub bytes: u64,
-    /// With the holes of sparse files.
+    /// With the holes of sparse files, and each file once for each of its names: what a comparison reads.
     pub apparent_bytes: u64,
     pub inodes: u64,
     /// The final pass writes a changed file beside its first copy.

@@ -140,6 +140,18 @@ impl Stranded {
                 None => _ = eligible.insert(volume.name()),
             }
         }
+        // A node that is up may be named by a restored PersistentVolume whose data is out of reach elsewhere.
+        for volume in inventory.volumes.iter().filter(|volume| !loss.includes(&survey, volume)) {
+            let is_named = volume.node().is_some_and(|home| loss.nodes.iter().any(|node| node == home));
+            let is_out_of_reach = matches!(
+                survey.verdict(volume),
+                Verdict::Departed(_) | Verdict::Elsewhere | Verdict::GivenUp
+            );
+            if let Some(finding) = survey.misplaced(volume).filter(|_| is_named && is_out_of_reach) {
+                found.objections.push((volume.clone(), finding.failure.to_string()));
+            }
+        }
+
         for volume in &inventory.volumes {
             if eligible.contains(volume.name()) {
                 let mut stranded = inventory.group(volume);
@@ -223,15 +235,17 @@ impl<'a> Failover<'a> {
             if was_down {
                 ensure_down(self.client, lost).await.context("its own data stays in use")?;
             }
-            let unverified =
-                Volume(json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).with_history(&history);
-            let recorded = volume.patch(self.client, unverified.0).await?;
+            let recorded =
+                volume.patch(self.client, json!({"metadata": {"labels": {UNVERIFIED: "true"}}})).await?;
             Journal::abandon_deferred(self.client, &recorded).await?;
 
             if is_in_place {
-                recorded.patch(self.client, Volume::unheld()).await?;
+                recorded.patch(self.client, Volume(Volume::unheld()).with_history(&history).0).await?;
                 return self.await_pods_of(&recorded).await;
             }
+
+            // Only the new PersistentVolume has the event. Until that exists, the lost host's copy is not given up.
+            let recorded = recorded.with_history(&history);
             stop::make_way(self.host, self.client, NO_WAIT).await?;
             self.repairer.relocate(&recorded, &target).await?;
             self.release_pods(&recorded, lost).await
@@ -362,7 +376,7 @@ pub(crate) async fn ensure_down(client: &Client, name: &str) -> Result<()> {
     let node = client.api::<Node>().get(&Key::new("", name)).await?;
     ensure!(
         !node.as_ref().is_some_and(cluster::is_ready),
-        "{name} is Ready. If its host has just failed, wait a minute. To take a volume from a running host, use \
+        "{name} is Ready, and reports no lost volume. If its host has just failed, wait a minute. To take a volume from a running host, use \
          `wladm volume move`"
     );
     Ok(())

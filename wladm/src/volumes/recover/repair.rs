@@ -82,12 +82,12 @@ pub(super) fn action<'a>(survey: &'a Survey, volume: &'a Volume) -> Option<Actio
         _ if volume.recovered_from().is_some_and(|lost| survey.silence(lost).is_some()) => None,
         // A node that is late may have the volume's newer data.
         _ if volume.awaits_verification() && survey.has_stragglers && !volume.is_chosen() => None,
-        Verdict::InPlace if volume.is_unverified() => Some(Action::Settle),
+        Verdict::InPlace if volume.is_unverified() || volume.awaits_verification() => Some(Action::Settle),
         Verdict::Unknown if volume.is_unverified() && volume.is_chosen() => Some(Action::Settle),
-        Verdict::Unknown
-            if volume.awaits_verification() && survey.silence(volume.node()?) != Some(&Silence::NotReady) =>
-        {
-            Some(Action::Unhold)
+        Verdict::Unknown if volume.awaits_verification() => {
+            let home = volume.node()?;
+            let has_left = survey.history(volume).node().is_some_and(|node| node != home);
+            (!has_left && survey.silence(home) != Some(&Silence::NotReady)).then_some(Action::Unhold)
         }
         Verdict::Missing if volume.is_reprieved() && survey.report(volume.node()?).is_some() => {
             Some(Action::Release)

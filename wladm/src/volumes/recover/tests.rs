@@ -15,7 +15,7 @@ use crate::cluster::record::named;
 use crate::files;
 use crate::node::Service;
 use crate::node::host::Host;
-use crate::volumes::history::History;
+use crate::volumes::history::{History, Kind};
 use crate::volumes::location::report::Report;
 use crate::volumes::location::{Silence, Survey, Verdict};
 use crate::volumes::model::{REPRIEVED, Volume};
@@ -248,5 +248,9 @@ fn the_pods_of_a_restored_volume_wait_until_no_node_is_known_to_have_newer_data(
 
         assert!(survey.volumes[0].awaits_verification());
         assert_eq!(action(&survey, &survey.volumes[0]), expected, "{nodes}");
+
+        let recovered = History::default().then(Kind::Recovery, "w2", None, &["w1"]);
+        survey.histories.insert("pvc-1".to_owned(), recovered);
+        assert_eq!(action(&survey, &survey.volumes[0]), None, "{nodes}, after a recovery");
     }
 }

@@ -316,7 +316,7 @@ async fn report(
             false => command!("--archive {} {}", archive.path.display(), built(&source.flags())),
         };
         println!(
-            "\nVolumes keep their present data. Once the surviving nodes have joined, this recovers those that have none:"
+            "\nVolumes keep their present data. Once all surviving nodes are Ready, this gives up the others, and recovers the lost volumes:"
         );
         suggest!("  {}", command!("wladm volume recover --all {}", built(&flags)));
     }
