@@ -95,7 +95,7 @@ fn restore(site: &mut Site, archive: &str) -> Result<()> {
         site.lab().wladm_on(worker, &join)?;
     }
     redis::load_image(site, nat::HOST)?;
-    println!("{}", site.shell("cp1", &format!("{wladm} {restore_volumes}"))?);
+    println!("{}", site.shell("cp1", &format!("{wladm} {} --yes", restore_volumes.trim_end()))?);
     println!("{}", site.apply("--yes")?);
     site.ensure_ready()
 }
