@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use super::exposure::{self, NAME};
+use crate::routes::cluster::Cluster;
 use crate::routes::objects::ingress::MANAGER;
-use crate::routes::plan::{Classes, HOST_CONFLICT};
+use crate::routes::plan::{Classes, HOST_CONFLICT, Report};
 use crate::routes::state::{Shared, State};
 use crate::serve::outcomes::{FailedRequest, Outcomes};
 use crate::table::Source;
@@ -121,6 +122,26 @@ fn unrouted(
 ) -> Vec<(Arc<Source>, Box<str>, FailedRequest)> {
     let Some(report) = report else { return Vec::new() };
     let hosts = outcomes.unrouted_hosts();
+    if hosts.is_empty() {
+        return Vec::new();
+    }
+
+    let mut failures = Vec::new();
+    for (host, keys) in readers(cluster, report, |host| hosts.contains_key(host)) {
+        for Key { namespace, name } in keys.into_iter().cloned() {
+            let source = Arc::new(Source { kind: "Ingress", namespace, name });
+            failures.push((source, Box::default(), hosts[host].clone()));
+        }
+    }
+    failures
+}
+
+/// For each wanted host, the Ingresses whose reports may show its unrouted requests.
+pub(crate) fn readers<'a>(
+    cluster: &'a Cluster,
+    report: &Report,
+    is_wanted: impl Fn(&str) -> bool,
+) -> BTreeMap<&'a str, Vec<&'a Key>> {
     let classes = Classes::of(cluster);
     let conflicts = report.warnings.iter().filter(|warning| warning.reason == HOST_CONFLICT);
     let refused = HashSet::<&Key>::from_iter(conflicts.map(|warning| &warning.key));
@@ -135,22 +156,15 @@ fn unrouted(
     };
 
     let mut owners = BTreeMap::<&str, Vec<&Key>>::new();
-    for (key, ingress) in served.filter(|_| !hosts.is_empty()) {
+    for (key, ingress) in served {
         let names = ingress.body.spec.rules.iter().map(|rule| &*rule.host);
-        for host in names.filter(|host| hosts.contains_key(*host) && holds(&key.namespace, host)) {
+        for host in names.filter(|host| is_wanted(host) && holds(&key.namespace, host)) {
             let keys = owners.entry(host).or_default();
             keys.extend((keys.last() != Some(&key)).then_some(key));
         }
     }
 
-    let mut failures = Vec::new();
     // Or a namespace could see the paths of another's visitors by naming its host.
     owners.retain(|_, keys| keys.iter().all(|key| key.namespace == keys[0].namespace));
-    for (host, keys) in owners {
-        for Key { namespace, name } in keys.into_iter().cloned() {
-            let source = Arc::new(Source { kind: "Ingress", namespace, name });
-            failures.push((source, Box::default(), hosts[host].clone()));
-        }
-    }
-    failures
+    owners
 }

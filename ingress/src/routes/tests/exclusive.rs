@@ -134,6 +134,21 @@ fn a_config_map_that_a_node_may_write_is_no_record() {
 }
 
 #[test]
+fn an_ingress_that_is_newer_than_the_table_reads_no_requests_to_anothers_host() {
+    // A holder that is no Ingress leaves the newcomer as the only Ingress with the host.
+    for (holder, expected) in [("Ingress", &["app"][..]), ("HTTPRoute", &[])] {
+        let mut fixture = fixture();
+        fixture.add(&claimant(holder, "app", 2021, "a.x.test", "/app"));
+        let report = fixture.build().1;
+        fixture.add(&claimant("Ingress", "evil", 2022, "a.x.test", "/evil"));
+
+        let readers = crate::routes::publish::failures::readers(&fixture.cluster, &report, |_| true);
+        let namespaces = readers.get("a.x.test").into_iter().flatten().map(|key| &key.namespace);
+        assert_eq!(Vec::from_iter(namespaces), expected, "{holder}");
+    }
+}
+
+#[test]
 fn editing_an_older_object_takes_no_host_that_is_held() {
     let kinds = ["Ingress", "HTTPRoute"];
     for (holder, editor) in kinds.into_iter().flat_map(|holder| kinds.map(|editor| (holder, editor))) {
