@@ -15,6 +15,8 @@ pub(crate) use self::rank::{Provenance, Ranked};
 
 /// A node reports the histories of all its volumes in one annotation.
 const MAX_EVENTS: usize = 8;
+/// A history is copied into every archive's index, and all indexes of a control plane share one ConfigMap.
+const MAX_REPORTED_BYTES: usize = 4 << 10;
 
 /// The events in the order of their generations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -107,6 +109,13 @@ impl History {
             }
         }
         self.truncated()
+    }
+
+    /// As [`Self::caught_up_with`], for a node's word. A history that is too large to be true is ignored.
+    pub(crate) fn caught_up_with_report(self, reported: &Self) -> Self {
+        let is_plausible = reported.0.len() <= MAX_EVENTS
+            && serde_json::to_vec(reported).is_ok_and(|json| json.len() <= MAX_REPORTED_BYTES);
+        if is_plausible { self.caught_up_with(reported) } else { self }
     }
 
     /// Moves give up no data, so they are forgotten first.

@@ -161,3 +161,16 @@ fn an_event_of_a_later_release_gives_nothing_up() {
     assert!(!history.has_given_up(disk));
     assert!(serde_json::from_str::<History>(&json.replace("clone", "recovery")).unwrap().has_given_up(disk));
 }
+
+#[test]
+fn a_node_cannot_inflate_a_history() {
+    let honest = Life::draw(1, 30).history;
+    assert_eq!(honest.0.len(), MAX_EVENTS);
+    assert_eq!(History::default().caught_up_with_report(&honest), honest);
+
+    let long_name = honest.clone().moved("w1", &"x".repeat(5000));
+    let many_nodes = honest.clone().then(Kind::Adoption, "w1", None, &["w2"; 1000]);
+    for inflated in [long_name, many_nodes] {
+        assert_eq!(honest.clone().caught_up_with_report(&inflated), honest);
+    }
+}

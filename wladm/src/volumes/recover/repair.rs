@@ -321,7 +321,7 @@ impl<'a> Repairer<'a> {
 fn caught_up(survey: &Survey, volume: &Volume, node: &str) -> History {
     let history = survey.history(volume);
     match survey.holding(node, volume.name()) {
-        Some(holding) => history.caught_up_with(&holding.record.history),
+        Some(holding) => history.caught_up_with_report(&holding.record.history),
         None => history,
     }
 }
