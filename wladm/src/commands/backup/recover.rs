@@ -90,7 +90,7 @@ impl Recovery {
         let Self { args, loss, host, client, runtime } = self;
         let stranded = runtime.block_on(self.find_volumes())?;
         if stranded.groups.is_empty() && stranded.objections.is_empty() && stranded.recovered.is_empty() {
-            println!("No volume has lost its data.");
+            println!("No volume is known to have lost its data.");
             return Ok(());
         }
         let (directory, mut given) = self.find_copies()?;

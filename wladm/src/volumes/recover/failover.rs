@@ -87,6 +87,13 @@ impl Loss {
         let homes =
             survey.volumes.iter().flat_map(|volume| volume.node().into_iter().chain(volume.recovered_from()));
         let mut nodes = BTreeSet::from_iter(homes.chain(survey.reports.keys().map(String::as_str)));
+        for (node, why) in nodes.iter().filter_map(|node| Some((node, survey.silence(node)?))) {
+            if *why != Silence::NotReady {
+                progress
+                    .note(&format!("Warning: {node} is left out, since its volumes are unknown ({why})."));
+            }
+        }
+
         nodes.retain(|node| is_down(&survey, node) || survey.report(node).is_some());
         Ok(nodes.into_iter().map(str::to_owned).collect())
     }
