@@ -122,6 +122,19 @@ cases:
   - *node
   - {id: PersistentVolumeClaim/d, metadata: {annotations: {volume.kubernetes.io/storage-provisioner: windlass.dev/local}}, spec: {volumeName: pvc-1}, status: {phase: Bound}}
   - {about: Pod/p, type: Warning, reason: FailedMount, lastTimestamp: 5 ago, message: 'MountVolume.SetUp failed for volume "v" : path "/v/pvc-1" does not exist'}
+- name: a restore holds the volume of a pod whose host has rebooted
+  is: Progressing Waiting
+  shows: [after a restore]
+  objects:
+  - {id: Pod/p, spec: *spec, status: {phase: Running, containerStatuses: [{name: c, state: {terminated: {exitCode: 255, startedAt: 900 ago, finishedAt: 60 ago}}}]}}
+  - *node
+  - &held {about: Pod/p, type: Warning, reason: FailedMount, lastTimestamp: 30 ago, message: "volume pvc-1 is being compared with the nodes' disks after a restore (VolumeVerification)"}
+- name: a hold that has ended excuses no crash
+  is: Broken CrashLoop final
+  objects:
+  - {id: Pod/p, spec: *spec, status: {phase: Running, containerStatuses: [{name: c, restartCount: 5, state: {terminated: {exitCode: 1, startedAt: 10 ago, finishedAt: 9 ago}}}]}}
+  - *node
+  - *held
 - name: sandbox
   is: Broken SandboxFailed
   objects: [{id: Pod/p, spec: *spec, status: *creating}, *node, {about: Pod/p, reason: FailedCreatePodSandBox, lastTimestamp: 5 ago}]

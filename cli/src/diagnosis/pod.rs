@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::local_volume::Hold;
 use serde_json::Value;
 
 use super::facts::Facts;
@@ -50,7 +51,7 @@ pub(super) fn examine(facts: &Facts, pod: &Value) -> Finding {
     }
     let ready = pod.items("status.containerStatuses").iter().filter(|status| status["ready"] == true).count();
     let summary = format!("{ready} of {} containers are ready", pod.items("spec.containers").len());
-    let mut causes = container::causes(facts, pod);
+    let mut causes = held(facts, pod).map_or_else(|| container::causes(facts, pod), |cause| vec![cause]);
     if !pod.is("Ready") && !any_lasting(&causes) {
         let lost = node::pod_causes(facts, pod);
         if !lost.is_empty() {
@@ -256,6 +257,28 @@ fn held_by_container(facts: &Facts, pod: &Value) -> Option<Cause> {
         "If they are helpers that never exit, move them to initContainers, with restartPolicy Always.";
     let cause = edit(facts, pod, Cause::new(pod, "SidecarRunning", &message).remedy(remedy));
     Some(cause.transient_if(since_last < SIDECAR_SECONDS))
+}
+
+/// Explains a pod whose kubelet starts no container while a volume is held. The containers that a reboot has ended
+/// would otherwise look like a crash loop.
+fn held(facts: &Facts, pod: &Value) -> Option<Cause> {
+    let hold_of = |event: &Value| Hold::in_message(event.text("message"));
+    let event = facts.event(pod, &|event| {
+        event["reason"] == "FailedMount"
+            && hold_of(event).is_some()
+            && facts.event_age(event) < SETUP_EVENT_SECONDS
+    });
+    let hold = hold_of(event)?;
+
+    let has_started_since = |status: &Value| {
+        let starts = ["state.terminated.startedAt", "lastState.terminated.startedAt"];
+        status.has("state.running")
+            || starts
+                .iter()
+                .any(|start| status.has(start) && facts.since(status, start) <= facts.event_age(event))
+    };
+    (!container::statuses(pod).any(has_started_since))
+        .then(|| scheduling::held(pod, hold, &quote_event(event)))
 }
 
 fn setup_failure(facts: &Facts, pod: &Value, has_references: bool) -> Option<Cause> {

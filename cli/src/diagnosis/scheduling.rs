@@ -136,8 +136,7 @@ pub(super) fn causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     let message = message.split(" preemption:").next().unwrap_or(message);
     let message = message.trim_end_matches(" no new claims to deallocate,");
     if let Some(hold) = Hold::in_message(message) {
-        let cause = Cause::waiting(pod, &format!("its volume {hold}")).evidence(message);
-        return vec![cause.remedy("If this lasts, run `wladm volume list` as root on a control plane.")];
+        return vec![held(pod, hold, message)];
     }
     // The claims were just read; the scheduler's message may be older.
     let blames_claims = message.contains("unbound immediate") || message.contains("persistentvolumeclaim \"");
@@ -145,6 +144,13 @@ pub(super) fn causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
         return claims;
     }
     vec![unschedulable(facts, pod, message).transient_if(blames_claims)]
+}
+
+/// The cause of a pod that waits for a move, a backup or a restore.
+pub(super) fn held(pod: &Value, hold: Hold, evidence: &str) -> Cause {
+    Cause::waiting(pod, &format!("its volume {hold}"))
+        .evidence(evidence)
+        .remedy("If this lasts, run `wladm volume list` as root on a control plane.")
 }
 
 fn not_attempted(facts: &Facts, pod: &Value) -> Cause {
