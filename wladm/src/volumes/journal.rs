@@ -44,6 +44,9 @@ pub(crate) struct Journal {
     /// Whether the chosen node has given its copies to pods. It says whom a deferred move waits for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_installed: bool,
+    /// Whether the target had the data before, by a recovery or the user's choice. Such a move is never undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repair: bool,
     #[serde(skip)]
     pub is_deferred: bool,
     #[serde(skip)]
@@ -111,6 +114,7 @@ impl Journal {
             phase: Phase::Copying,
             backup_deadline: None,
             is_installed: false,
+            is_repair: false,
             is_deferred: false,
             resource_version: None,
         }

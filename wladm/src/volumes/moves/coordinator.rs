@@ -131,6 +131,12 @@ pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Resul
 /// Points the PersistentVolumes at the target, or back at the source if the target fails or was removed. Both are safe
 /// until the result is stored, because neither node has installed its copy.
 async fn switch(cluster: &impl Cluster, journal: &mut Journal) -> Result<Phase> {
+    // The source's copy is given up already, whatever has become of the target.
+    if journal.is_repair {
+        let target = node_or_name(cluster, &journal.target).await?;
+        return replace_volumes(cluster, journal, &target).await.map(|()| Phase::Switched);
+    }
+
     if let Some(target) = cluster.node(&journal.target).await? {
         let mut confirmed = confirm(cluster, journal, target.name()).await;
         if confirmed.is_ok() {
@@ -144,10 +150,16 @@ async fn switch(cluster: &impl Cluster, journal: &mut Journal) -> Result<Phase> 
         confirm(cluster, journal, &journal.source).await.or(Err(error))?;
     }
 
-    let mut source = cluster.node(&journal.source).await?.unwrap_or_default();
-    source.metadata.name = Some(journal.source.clone());
+    let source = node_or_name(cluster, &journal.source).await?;
     replace_volumes(cluster, journal, &source).await?;
     Ok(Phase::Aborted)
+}
+
+/// The Node, or an empty one of that name if it was removed.
+async fn node_or_name(cluster: &impl Cluster, name: &str) -> Result<Node> {
+    let mut node = cluster.node(name).await?.unwrap_or_default();
+    node.metadata.name = Some(name.to_owned());
+    Ok(node)
 }
 
 async fn confirm(cluster: &impl Cluster, journal: &Journal, node: &str) -> Result<()> {
@@ -177,7 +189,7 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
         }
         let old = &journal.volumes[index];
         let mut new = old.relocated(node, &journal.path(node.name(), old));
-        if node.name() == journal.target && old.node() != Some(node.name()) {
+        if !journal.is_repair && node.name() == journal.target && old.node() != Some(node.name()) {
             new = new.with_history(&old.history().moved(&journal.source, &journal.target));
         }
         new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();

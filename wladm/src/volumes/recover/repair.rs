@@ -190,6 +190,7 @@ impl<'a> Repairer<'a> {
             phase: Phase::Committed,
             backup_deadline: None,
             is_installed: false,
+            is_repair: true,
             is_deferred: false,
             resource_version: None,
         };

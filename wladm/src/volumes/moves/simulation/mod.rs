@@ -7,8 +7,8 @@ use anyhow::Result;
 use futures_util::FutureExt;
 
 use self::world::{FAULTS, Fault, World};
-use super::coordinator;
-use crate::volumes::journal::Journal;
+use super::coordinator::{self, Cluster};
+use crate::volumes::journal::{Journal, Phase};
 
 const MAX_ATTEMPTS: usize = 20;
 
@@ -57,4 +57,20 @@ fn one_whole_copy_survives_every_fault_and_nothing_is_left() {
     }
     println!("undone and finished moves: {outcomes:?}");
     assert!(outcomes.iter().all(|count| *count > 100), "{outcomes:?}");
+}
+
+#[test]
+fn a_repair_never_returns_to_the_copy_that_was_given_up() {
+    for (is_repair, expected) in [(false, "w1"), (true, "w2")] {
+        let world = World::new(0, Fault::TargetRemoved, 1);
+        let mut journal = Journal { phase: Phase::Committed, is_repair, ..Journal::version_1() };
+
+        let publish = async {
+            world.save(&mut journal).await?;
+            coordinator::publish(&world, &mut journal).await?;
+            world.volume("pvc-1").await
+        };
+        let volume = publish.now_or_never().unwrap().unwrap().unwrap();
+        assert_eq!(volume.node(), Some(expected));
+    }
 }
