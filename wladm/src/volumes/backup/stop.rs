@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::PodStopper;
-use super::stranded::Stranded;
+use super::stranded::{self, Stranded};
 use crate::cluster;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
@@ -71,7 +71,7 @@ impl PodStopper for BackupStop {
 
             // The journal stays meanwhile, so that no other backup stops the pods again, or their next replica.
             let limit = if released.is_ok() { limit.min(READY_TIMEOUT) } else { Duration::ZERO };
-            let replaced = self.stranded.wait_or_record(client, &own.volumes, &awaited, limit).await;
+            let replaced = self.stranded.wait(client, &own.volumes, &awaited, limit).await;
             let stored = released.context("its pods resume once an agent has ended the stop")?;
 
             // A command may have made way for itself meanwhile.
@@ -139,6 +139,7 @@ impl BackupStop {
         let pods = list().await?;
         Placeholders::create(client, &journal, &pods).await.context("cannot keep their place")?;
         self.awaited = pods.into_iter().filter(eviction::is_healthy).collect();
+        stranded::announce(client, volumes, &self.awaited).await?;
 
         let text = format!("Stopping the pods of {}", volumes[0].label());
         eviction::stop(

@@ -1,5 +1,6 @@
 //! The pods that a backup has stopped, and that have not returned. Their volumes record them for `wladm status`, apart
-//! from the backup's result: its archive is good, and another stop would not help.
+//! from the backup's result: its archive is good, and another stop would not help. The record precedes the stop, since
+//! the backup may die. It counts once the stop's journal is gone.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,6 +19,7 @@ use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::terminal::excerpt;
 use crate::volumes::inventory::{uses, uses_any};
+use crate::volumes::journal::Journal;
 use crate::volumes::location::{Finding, Impact};
 use crate::volumes::model::Volume;
 use crate::volumes::objects;
@@ -40,8 +42,8 @@ struct Stop {
 }
 
 impl Stranded {
-    /// Waits up to `limit` for the replacements of `pods`. If they do not come, records that and fails.
-    pub(super) async fn wait_or_record(
+    /// Waits up to `limit` for the replacements of `pods`. If they do not come, remembers that and fails.
+    pub(super) async fn wait(
         &self,
         client: &Client,
         volumes: &[Volume],
@@ -53,15 +55,17 @@ impl Stranded {
         }
 
         let stop = Stop { volumes: volumes.to_vec(), pods: pods.to_vec() };
-        let Err(error) = stop.wait(client, Timeout { timeout: limit.as_secs() }).await else { return Ok(()) };
+        if let Err(error) = stop.wait(client, Timeout { timeout: limit.as_secs() }).await {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).push(stop);
+            return Err(error);
+        }
 
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(stop);
         for volume in volumes {
-            if let Err(error) = volume.patch(client, record(volume, pods)).await {
-                warn!(claim = volume.label(), "cannot record that a pod has not returned: {error:#}");
+            if let Err(error) = volume.patch(client, unrecorded()).await {
+                warn!(claim = volume.label(), "cannot record that its pods have returned: {error:#}");
             }
         }
-        Err(error)
+        Ok(())
     }
 
     /// A message for each stop whose pods have still not returned.
@@ -81,11 +85,21 @@ impl Stranded {
     }
 }
 
+/// Records that `pods` are about to be stopped.
+pub(super) async fn announce(client: &Client, volumes: &[Volume], pods: &[Pod]) -> Result<()> {
+    for volume in volumes.iter().filter(|volume| pods.iter().any(|pod| uses(pod, volume))) {
+        volume.patch(client, record(volume, pods)).await?;
+    }
+    Ok(())
+}
+
 /// A fault for each volume whose pods have still not returned.
 pub(crate) async fn findings(client: &Client, volumes: &[Volume]) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for stop in volumes.iter().filter_map(Stop::recorded) {
-        if let Some(cause) = stop.problem(client).await? {
+        if !stop.is_running(client).await?
+            && let Some(cause) = stop.problem(client).await?
+        {
             let failure = Failure::new("PodNotResumed", cause, stop.remedy());
             findings.push(Finding { impact: Impact::Fault, nodes: Vec::new(), failure });
         }
@@ -99,15 +113,14 @@ pub(crate) async fn forget_returned(client: &Client) -> Result<()> {
     for json in client.list(&Target::of::<PersistentVolume>(), &options).await?.items {
         let volume: Volume = client::decode(&json)?;
         if let Some(stop) = Stop::recorded(&volume)
-            && stop.problem(client).await?.is_some()
+            && (stop.is_running(client).await? || stop.problem(client).await?.is_some())
         {
             continue;
         }
 
-        let version = &volume.0["metadata"]["resourceVersion"];
-        let metadata =
-            json!({"resourceVersion": version, "labels": {STRANDED: null}, "annotations": {STRANDED: null}});
-        volume.patch(client, json!({"metadata": metadata})).await?;
+        let mut patch = unrecorded();
+        patch["metadata"]["resourceVersion"] = volume.0["metadata"]["resourceVersion"].clone();
+        volume.patch(client, patch).await?;
     }
     Ok(())
 }
@@ -121,6 +134,13 @@ impl Stop {
         let pods: Vec<Pod> = serde_json::from_str(text).ok()?;
 
         (!pods.is_empty() && volume.claim().is_some()).then(|| Self { volumes: vec![volume.clone()], pods })
+    }
+
+    /// Whether the backup still keeps the pods stopped, or waits for them.
+    async fn is_running(&self, client: &Client) -> Result<bool> {
+        let journal = Journal::load(client).await?.filter(Journal::is_backup_stop);
+        let mut stopped = journal.iter().flat_map(|journal| &journal.volumes);
+        Ok(stopped.any(|volume| volume.name() == self.volumes[0].name()))
     }
 
     async fn wait(&self, client: &Client, timeout: Timeout) -> Result<()> {
@@ -173,6 +193,11 @@ fn record(volume: &Volume, pods: &[Pod]) -> Value {
 
     let pods = Vec::from_iter(pods.iter().filter(|pod| uses(pod, volume)).map(identity));
     json!({"metadata": {"labels": {STRANDED: "true"}, "annotations": {STRANDED: json!(pods).to_string()}}})
+}
+
+/// The patch that removes a record.
+fn unrecorded() -> Value {
+    json!({"metadata": {"labels": {STRANDED: null}, "annotations": {STRANDED: null}}})
 }
 
 /// One of the `stopped` pods, unless all that are still wanted have ready replacements among the `present` ones.
