@@ -120,8 +120,10 @@ async fn prune_and_mirror(
 async fn observe(host: &Host, client: &Client) -> Result<()> {
     let mut volumes = Volume::list(client).await?;
     volumes.retain(|volume| volume.node().is_some());
-    let directory =
+    let mut directory =
         if volumes.is_empty() { Directory::default() } else { Directory::read(host, client).await? };
+    // `wladm status` reports a bucket that cannot be read.
+    directory.complete(host, client, &volumes).await;
 
     let newest = |volume: &Volume| {
         Some((volume.claim()?, directory.best(volume).map(|located| located.archive.created)))

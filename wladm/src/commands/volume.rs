@@ -149,8 +149,9 @@ async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Directory, Vec
     findings.extend(shared::findings(client, &survey).await?);
     findings.extend(stranded::findings(client, &survey.volumes).await?);
 
-    let copies = Directory::read(host, client).await?;
+    let mut copies = Directory::read(host, client).await?;
     let notice = |failure| Finding { impact: Impact::Notice, nodes: Vec::new(), failure };
+    findings.extend(copies.complete(host, client, &survey.volumes).await.map(notice));
     findings.extend(copies.warnings(&host.cluster, &survey.volumes).into_iter().map(notice));
     Ok((survey, copies, findings))
 }

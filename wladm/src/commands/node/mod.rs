@@ -163,7 +163,7 @@ async fn remove(
         progress.note(&format!(
             "These volumes stay behind on {name}, and their pods cannot start: {left}. Run \
              `{recover}`, or join the host again under its name and remove it with --move-volumes.",
-            recover = command!("wladm volume recover {}", name)
+            recover = survey.recovery_command(&name)
         ));
     }
     if let Some(unfinished) = unfinished_move(&client, Some(&name)).await? {

@@ -12,6 +12,7 @@ mod directory;
 mod findings;
 mod holdings;
 mod index;
+mod orphans;
 mod retention;
 #[cfg(test)]
 mod tests;

@@ -193,11 +193,32 @@ impl Survey {
         let home = volume.node().unwrap_or_default();
         let label = volume.label();
         if self.reports.get(home).is_some_and(|report| *report != Err(Silence::NotReady)) {
-            return format!("to use a backup, {}", from_archive(&command!("--claim {} --overwrite", label)));
+            let restore = command!(
+                "wladm restore --volumes ARCHIVE --claim {} --overwrite {}",
+                label,
+                built(self.key_flag())
+            );
+            return format!(
+                "to use a backup, choose an archive from `wladm backup list` for `{restore}` on a control plane"
+            );
         }
 
-        let recover = command!("wladm volume recover {} --claim {} --from-backup", home, label);
+        let recover = command!("{} --claim {} --from-backup", built(&self.recovery_command(home)), label);
         format!("to use its backup, run `{recover}` on a control plane")
+    }
+
+    fn recover(&self, node: &str) -> String {
+        format!("run `{}` on a control plane", self.recovery_command(node))
+    }
+
+    /// The command that recovers a node's volumes from their backups.
+    pub(crate) fn recovery_command(&self, node: &str) -> String {
+        command!("wladm volume recover {} {}", node, built(self.key_flag()))
+    }
+
+    /// What a command needs to read the cluster's archives.
+    fn key_flag(&self) -> &'static str {
+        if self.has_encrypted_archives { "--identity KEY_FILE" } else { "" }
     }
 
     fn departed(&self, volume: &Volume, node: &str) -> Failure {
@@ -264,17 +285,13 @@ impl Survey {
 
     fn missing(&self, volume: &Volume, home: &str) -> Failure {
         let label = volume.label();
-        let (cause, first, from_backup) = if self.reports.contains_key(home) {
-            (
-                format!("{home} has no data of {label}"),
-                format!("check that the disk of {home} is mounted"),
-                recover(home),
-            )
+        let from_backup = self.recover(home);
+        let (cause, first) = if self.reports.contains_key(home) {
+            (format!("{home} has no data of {label}"), format!("check that the disk of {home} is mounted"))
         } else {
             (
                 format!("{label} is on {home}, which is not in the cluster"),
                 format!("join {home} again under its name"),
-                recover(home),
             )
         };
 
@@ -372,7 +389,7 @@ impl Survey {
         stranded.peek()?;
 
         let cause = format!("{node} is down, and has the data of {}", model::names(stranded));
-        let remedy = format!("start {node}. If the host is lost, {}", recover(node));
+        let remedy = format!("start {node}. If the host is lost, {}", self.recover(node));
         let failure = Failure::new("VolumeHostDown", cause, remedy);
         Some(Finding { impact: Impact::Notice, nodes: Vec::new(), failure })
     }
@@ -437,15 +454,6 @@ fn kept(volume: &Volume) -> Option<Finding> {
     // A drain moves a retained volume, but not one that is being reclaimed.
     let impact = if volume.is_being_reclaimed() { Impact::Stray } else { Impact::Notice };
     Some(Finding { impact, nodes: Vec::from_iter(volume.node().map(str::to_owned)), failure })
-}
-
-fn recover(node: &str) -> String {
-    format!("run `{recover}` on a control plane", recover = command!("wladm volume recover {}", node))
-}
-
-fn from_archive(flags: &str) -> String {
-    let restore = command!("wladm restore --volumes ARCHIVE {}", built(flags));
-    format!("choose an archive from `wladm backup list` for `{restore}` on a control plane")
 }
 
 fn end_silence(node: &str, why: &Silence) -> String {

@@ -10,6 +10,7 @@ use client::{Client, ListOptions, Object};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::{Instant, sleep};
+use tracing::debug;
 
 use super::report::{QUERY, REPORT, Report, annotation, ordered_volumes};
 use crate::backups::annotations::annotate;
@@ -32,6 +33,8 @@ const MAX_CONCURRENT_QUERIES: usize = 32;
 pub(crate) struct Survey {
     /// Where nodes keep their volumes.
     pub directory: PathBuf,
+    /// Whether a command needs the private key to read a backup.
+    pub has_encrypted_archives: bool,
     /// All PersistentVolumes.
     pub volumes: Vec<Volume>,
     /// An entry for each Node.
@@ -102,7 +105,14 @@ impl Survey {
 
     async fn with_histories(mut self, host: &Host, client: &Client) -> Result<Self> {
         if self.volumes.iter().any(Volume::is_unverified) {
-            let archives = Directory::read(host, client).await?;
+            let mut archives = Directory::read(host, client).await?;
+            // A recovery since the restored backup may be recorded only there. Without it, the history is shorter.
+            if self.volumes.iter().any(Volume::awaits_verification)
+                && let Err(error) = archives.add_orphans(host, client).await
+            {
+                debug!("cannot read the histories in the bucket: {error:#}");
+            }
+
             let unverified = self.volumes.iter().filter(|volume| volume.is_unverified());
             self.histories =
                 unverified.map(|volume| (volume.name().to_owned(), archives.history(volume))).collect();
@@ -123,6 +133,7 @@ impl Survey {
         let reports = nodes.iter().map(|node| (node.name().to_owned(), current_report(node))).collect();
         Ok(Self {
             directory: host.volume_directory(),
+            has_encrypted_archives: !host.cluster.config.backup.recipients.is_empty(),
             volumes,
             reports,
             changing,
