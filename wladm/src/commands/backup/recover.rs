@@ -74,14 +74,14 @@ impl RecoverArgs {
     pub(crate) async fn run(self) -> Result<()> {
         let host = Host::open_control_plane()?;
         let client = host.connect().await?;
-        let nodes = match &self.node {
-            Some(node) => vec![node.clone()],
-            None => Loss::all_nodes(&host, &client, self.timeout).await?,
+        let mut loss = match &self.node {
+            Some(node) => Loss { nodes: vec![node.clone()], overrides_disks: false, undecided: Vec::new() },
+            None => Loss::of_all(&host, &client, self.timeout).await?,
         };
+        loss.overrides_disks = self.from_backup;
 
-        let loss = Loss { nodes, overrides_disks: self.from_backup };
         let recovery = Recovery { args: self, loss, host, client, runtime: Handle::current() };
-        detached(move || recovery.run()).await
+        detached(move || recovery.run().and_then(|()| recovery.ensure_complete())).await
     }
 }
 
@@ -90,6 +90,9 @@ impl Recovery {
         let Self { args, loss, host, client, runtime } = self;
         let stranded = runtime.block_on(self.find_volumes())?;
         if stranded.groups.is_empty() && stranded.objections.is_empty() && stranded.recovered.is_empty() {
+            for volume in &stranded.refilled {
+                suggest!("{}: already recovered on {}", volume.label(), volume.node().unwrap_or_default());
+            }
             println!("No volume is known to have lost its data.");
             return Ok(());
         }
@@ -141,6 +144,16 @@ impl Recovery {
         Ok(())
     }
 
+    /// Fails if `--all` has left out a node that has volumes.
+    fn ensure_complete(&self) -> Result<()> {
+        ensure!(
+            self.loss.undecided.is_empty() || !self.args.claim.is_empty(),
+            "the volumes on {} may still need recovery: see `wladm status`, and then run this command again",
+            comma_separated(&self.loss.undecided)
+        );
+        Ok(())
+    }
+
     /// The volumes of the lost host.
     async fn find_volumes(&self) -> Result<Stranded> {
         let RecoverArgs { node, claim: claims, to, .. } = &self.args;
@@ -159,7 +172,7 @@ impl Recovery {
         }
 
         let mut stranded = Stranded::find(&self.host, &self.client, &self.loss, self.args.timeout).await?;
-        let Stranded { groups, objections, recovered } = &mut stranded;
+        let Stranded { groups, objections, recovered, refilled } = &mut stranded;
         let objected = objections.iter().map(|(volume, _)| volume);
         let labels = Vec::from_iter(
             groups
@@ -167,6 +180,7 @@ impl Recovery {
                 .flat_map(|group| &group.stranded)
                 .chain(objected)
                 .chain(&*recovered)
+                .chain(&*refilled)
                 .map(Volume::label),
         );
         if let Some(node) = node.as_ref().filter(|_| labels.is_empty()) {
@@ -181,6 +195,7 @@ impl Recovery {
 
         // The groups stay whole, since a claim that is not selected still decides which archive fits.
         recovered.retain(|volume| self.is_selected(volume));
+        refilled.retain(|volume| self.is_selected(volume));
         objections.retain(|(volume, _)| self.is_selected(volume));
         Ok(stranded)
     }

@@ -74,6 +74,11 @@ impl History {
         Some(&self.0.last()?.node)
     }
 
+    /// Whether the last event has filled the volume from a backup, on the node that had it before.
+    pub(crate) fn is_recovered_in_place(&self) -> bool {
+        self.0.last().is_some_and(|event| event.kind == Kind::Recovery && event.left.is_empty())
+    }
+
     /// The history after a move of all the data.
     pub(crate) fn moved(self, source: &str, target: &str) -> Self {
         let predecessor = Predecessor { generation: self.generation(), backup: None };

@@ -45,6 +45,8 @@ pub(crate) struct Loss {
     pub nodes: Vec<String>,
     /// Whether backups also take the place of what other nodes report.
     pub overrides_disks: bool,
+    /// The nodes that `--all` leaves out, because they are Ready and do not report their volumes.
+    pub undecided: Vec<String>,
 }
 
 /// The volumes that lost hosts have, or had.
@@ -54,6 +56,8 @@ pub(crate) struct Stranded {
     pub objections: Vec<(Volume, String)>,
     /// The volumes that an earlier run has recovered.
     pub recovered: Vec<Volume>,
+    /// The volumes that an earlier run has recovered on their own nodes.
+    pub refilled: Vec<Volume>,
 }
 
 /// Volumes that share a workload.
@@ -79,23 +83,27 @@ pub(crate) struct Failover<'a> {
 
 impl Loss {
     /// The nodes of all local volumes, and all that are down. Waits for the restored Nodes of dead hosts to lapse.
-    pub(crate) async fn all_nodes(host: &Host, client: &Client, timeout: Timeout) -> Result<Vec<String>> {
+    pub(crate) async fn of_all(host: &Host, client: &Client, timeout: Timeout) -> Result<Self> {
         let mut progress = Progress::new(timeout);
         progress.show("Waiting until each node has reported its volumes, or is down");
-        let survey = Survey::take(host, client, RECONNECT_TIMEOUT * 2).await?;
+        let limit = (RECONNECT_TIMEOUT * 2).min(Duration::from_secs(timeout.timeout));
+        let survey = Survey::take(host, client, limit).await?;
 
         let homes =
             survey.volumes.iter().flat_map(|volume| volume.node().into_iter().chain(volume.recovered_from()));
         let mut nodes = BTreeSet::from_iter(homes.chain(survey.reports.keys().map(String::as_str)));
+        let mut undecided = Vec::new();
         for (node, why) in nodes.iter().filter_map(|node| Some((node, survey.silence(node)?))) {
             if *why != Silence::NotReady {
                 progress
                     .note(&format!("Warning: {node} is left out, since its volumes are unknown ({why})."));
+                let has_volume = survey.volumes.iter().any(|volume| volume.node() == Some(node));
+                undecided.extend(has_volume.then(|| (*node).to_owned()));
             }
         }
 
         nodes.retain(|node| is_down(&survey, node) || survey.report(node).is_some());
-        Ok(nodes.into_iter().map(str::to_owned).collect())
+        Ok(Self { nodes: nodes.into_iter().map(str::to_owned).collect(), overrides_disks: false, undecided })
     }
 
     /// Whether the volume's data is lost with one of the nodes.
@@ -105,6 +113,15 @@ impl Loss {
         };
         // An unfinished import has no backup, and a command of its own.
         is_down(survey, home) || survey.verdict(volume) == Verdict::Missing && !volume.is_importing()
+    }
+
+    /// Whether an earlier run has filled the volume on its own node, which still has the data.
+    pub(super) fn is_refilled(&self, survey: &Survey, volume: &Volume) -> bool {
+        let Some(home) = volume.node().filter(|home| self.nodes.iter().any(|node| node == home)) else {
+            return false;
+        };
+        let is_recorded = volume.recovery_target() == Some(home) || volume.history().is_recovered_in_place();
+        is_recorded && survey.report(home).is_some() && survey.verdict(volume) == Verdict::InPlace
     }
 
     /// Why an archive must not replace the volume's data: another disk has a copy, which may be newer.
@@ -137,7 +154,9 @@ impl Stranded {
         let is_lost = |node: &str| loss.nodes.iter().any(|lost| lost == node) && is_down(&survey, node);
         let mut recovered = inventory.volumes.clone();
         recovered.retain(|volume| volume.recovered_from().is_some_and(is_lost));
-        let mut found = Self { groups: Vec::new(), objections: Vec::new(), recovered };
+        let mut refilled = inventory.volumes.clone();
+        refilled.retain(|volume| loss.is_refilled(&survey, volume));
+        let mut found = Self { groups: Vec::new(), objections: Vec::new(), recovered, refilled };
 
         let mut eligible = BTreeSet::new();
         for volume in inventory.volumes.iter().filter(|volume| loss.includes(&survey, volume)) {

@@ -187,6 +187,35 @@ fn annotate(volume: &mut Volume, patch: &Value) {
     }
 }
 
+fn loss_of_w1() -> Loss {
+    Loss { nodes: vec!["w1".to_owned()], overrides_disks: false, undecided: Vec::new() }
+}
+
+#[test]
+fn a_recovery_in_place_is_recognized_only_while_its_node_reports_the_data() {
+    for (nodes, kind, left, expected) in [
+        ("data", Kind::Recovery, "w1", true),
+        ("none", Kind::Recovery, "w1", false),
+        ("off", Kind::Recovery, "w1", false),
+        ("data", Kind::Recovery, "w2", false),
+        ("data", Kind::Restore, "w1", false),
+    ] {
+        let survey = Survey::example(nodes);
+        let volume =
+            survey.volumes[0].clone().with_history(&History::default().then(kind, "w1", None, &[left]));
+        assert_eq!(loss_of_w1().is_refilled(&survey, &volume), expected, "{nodes} {kind:?} {left}");
+    }
+}
+
+#[test]
+fn a_remedy_asks_for_the_key_of_encrypted_archives() {
+    for (has_encrypted_archives, flag) in [(false, ""), (true, " --identity KEY_FILE")] {
+        let survey = Survey { has_encrypted_archives, ..Survey::example("off, none") };
+        let remedy = &survey.findings()[0].failure.remedy;
+        assert!(remedy.contains(&format!("`wladm volume recover w1{flag}`")), "{remedy}");
+    }
+}
+
 #[test]
 fn a_backup_replaces_a_lost_hosts_volume_unless_another_disk_has_it() {
     for (nodes, earlier_target, may_recover) in [
@@ -203,9 +232,7 @@ fn a_backup_replaces_a_lost_hosts_volume_unless_another_disk_has_it() {
             .unwrap_or_default();
         annotate(volume, &patch);
         assert_eq!(
-            Loss { nodes: vec!["w1".to_owned()], overrides_disks: false }
-                .objection(&survey, &survey.volumes[0])
-                .is_none(),
+            loss_of_w1().objection(&survey, &survey.volumes[0]).is_none(),
             may_recover,
             "{nodes} {earlier_target:?}"
         );
