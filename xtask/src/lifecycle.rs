@@ -32,6 +32,9 @@ pub(crate) struct LifecycleArgs {
     /// The executable of the test target `whole_cluster` [default: build it].
     #[arg(long, value_name = "FILE")]
     driver: Option<PathBuf>,
+    /// SeaweedFS's binary, for the bucket [default: install it from conda-forge].
+    #[arg(long, value_name = "FILE")]
+    weed: Option<PathBuf>,
     /// The lab's subnet. Runs with different subnets can share a machine.
     #[arg(long, value_name = "A.B.C.0/24", default_value = "10.230.4.0/24")]
     subnet: String,
@@ -42,8 +45,13 @@ pub(crate) fn run(root: &Path, args: &LifecycleArgs) -> Result<()> {
     let previous = args.previous.as_deref().map(prebuilt).transpose()?;
     let binaries = args.binaries.resolve(root)?;
     let driver = test_executable(root, "whole_cluster", args.driver.as_deref())?;
-    crate::debian::install(root, &["openssh-client", "rsync"])?;
+    crate::debian::install(root, &["age", "curl", "openssh-client", "rsync"])?;
     let sshd = crate::debian::sshd(root)?;
+    let unpacked = tempfile::tempdir()?;
+    let weed = match &args.weed {
+        Some(path) => path.canonicalize().context("cannot use --weed")?,
+        None => crate::whole_cluster::install_seaweedfs(&unpacked.path().join("seaweedfs"))?,
+    };
 
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let runs = crate::target_directory(root).join("lifecycle");
@@ -72,6 +80,7 @@ pub(crate) fn run(root: &Path, args: &LifecycleArgs) -> Result<()> {
         .env("WINDLASS_LIFECYCLE", options.to_string())
         .env("WINDLASS_TEST_ARTIFACTS", &results)
         .env("WINDLASS_TEST_BINARIES", &binaries)
+        .env("WINDLASS_TEST_WEED", weed)
         .env("WINDLASS_TEST_SSHD", sshd);
 
     let status = command.status().context("cannot run the driver")?;

@@ -67,7 +67,7 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     Ok(())
 }
 
-fn install_seaweedfs(prefix: &Path) -> Result<PathBuf> {
+pub(crate) fn install_seaweedfs(prefix: &Path) -> Result<PathBuf> {
     let environment = Environment { prefix: prefix.to_owned(), packages: vec!["seaweedfs=4.18".to_owned()] };
     environment.install().context("install micromamba, or give --weed")?;
     Ok(prefix.join("bin/weed"))

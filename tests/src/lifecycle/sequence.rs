@@ -81,6 +81,10 @@ choices! {
         RebuildStore,
         /// Cuts the power of some or all hosts.
         Outage,
+        /// Loses all hosts, and brings the cluster and its volumes back from the bucket alone.
+        RebuildFromBucket,
+        /// Backs up a database on a node without free memory, for which another pod waits.
+        FillNode,
     }
 }
 
@@ -106,6 +110,24 @@ impl Operation {
     /// Whether the operation runs wladm, and so can be disturbed.
     fn has_command(self) -> bool {
         !matches!(self, Self::AddDatabase | Self::Outage)
+    }
+
+    /// Whether the operation copies, moves or replaces a volume's data, or rolls back the record of its place.
+    fn touches_volumes(self) -> bool {
+        use Operation::*;
+        matches!(
+            self,
+            Backup
+                | RestoreArchive
+                | RestoreFresh
+                | RestoreVolume
+                | RecoverVolumes
+                | MoveVolume
+                | Drain
+                | Replace
+                | RebuildFromBucket
+                | FillNode
+        )
     }
 }
 
@@ -141,9 +163,12 @@ impl FromStr for Step {
     }
 }
 
-/// The ordered pairs of operations that have passed, one directly after the other.
+/// The share of steps that are drawn among the operations on volumes. The others change the cluster around them.
+const VOLUME_SHARE: f64 = 0.75;
+
+/// The sequences that have passed: pairs of any operations, and triples of those that touch volumes.
 #[derive(Debug, Default)]
-pub struct Coverage(BTreeSet<(Operation, Operation)>);
+pub struct Coverage(BTreeSet<Vec<Operation>>);
 
 impl Coverage {
     /// The line that records a pair, for [`Coverage::from_str`].
@@ -151,12 +176,50 @@ impl Coverage {
         format!("{first:?} {second:?}\n")
     }
 
+    /// The lines that record the pair and the triple that the last operation of `passed` completes.
+    pub fn lines(passed: &[Operation]) -> String {
+        let [.., previous, last] = passed else { return String::new() };
+        let triple = match last_on_volumes(passed, 3)[..] {
+            [first, second, third] if last.touches_volumes() => format!("{first:?} {second:?} {third:?}\n"),
+            _ => String::new(),
+        };
+        Self::line(*previous, *last) + &triple
+    }
+
     /// Draws one of the `possible` operations: one that has not yet followed `previous`, and of those one that has
     /// run least. Half of the steps are disturbed.
     pub fn draw(&self, previous: Operation, possible: &[Operation], random: &mut impl Rng) -> Option<Step> {
+        self.continue_sequence(&[previous], possible, random)
+    }
+
+    /// Draws the step after `passed`. Most steps complete a new triple of operations on volumes, and the others a
+    /// new pair.
+    pub fn draw_after(
+        &self,
+        passed: &[Operation],
+        possible: &[Operation],
+        random: &mut impl Rng,
+    ) -> Option<Step> {
+        let (on_volumes, others): (Vec<_>, Vec<_>) =
+            possible.iter().copied().partition(|operation| operation.touches_volumes());
+
+        if others.is_empty() || !on_volumes.is_empty() && random.random_bool(VOLUME_SHARE) {
+            self.continue_sequence(&last_on_volumes(passed, 2), &on_volumes, random)
+        } else {
+            self.draw(*passed.last()?, &others, random)
+        }
+    }
+
+    fn continue_sequence(
+        &self,
+        start: &[Operation],
+        possible: &[Operation],
+        random: &mut impl Rng,
+    ) -> Option<Step> {
         let rank = |operation: &Operation| {
-            let runs = self.0.iter().filter(|(_, second)| second == operation).count();
-            (self.0.contains(&(previous, *operation)), runs)
+            let sequence = [start, &[*operation]].concat();
+            let is_alike = |known: &&Vec<_>| known.len() == sequence.len() && known.last() == Some(operation);
+            (self.0.contains(&sequence), self.0.iter().filter(is_alike).count())
         };
         let best = possible.iter().map(rank).min()?;
         let candidates = Vec::from_iter(possible.iter().filter(|operation| rank(operation) == best));
@@ -168,9 +231,20 @@ impl Coverage {
     }
 }
 
+/// The last `count` operations of `passed` that touch volumes, in their order.
+fn last_on_volumes(passed: &[Operation], count: usize) -> Vec<Operation> {
+    let mut operations =
+        Vec::from_iter(passed.iter().copied().filter(|operation| operation.touches_volumes()));
+    operations.split_off(operations.len().saturating_sub(count))
+}
+
 impl fmt::Display for Coverage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} of {} pairs", self.0.len(), Operation::ALL.len().pow(2))
+        let [pairs, triples] =
+            [2, 3].map(|length| self.0.iter().filter(|known| known.len() == length).count());
+        let all_pairs = Operation::ALL.len().pow(2);
+        let all_triples = last_on_volumes(Operation::ALL, usize::MAX).len().pow(3);
+        write!(formatter, "{pairs} of {all_pairs} pairs, and {triples} of {all_triples} triples on volumes")
     }
 }
 
@@ -178,11 +252,12 @@ impl FromStr for Coverage {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let pair = |line: &str| {
-            let (first, second) = line.split_once(' ').with_context(|| format!("{line:?} is not a pair"))?;
-            Ok((first.parse()?, second.parse()?))
+        let sequence = |line: &str| {
+            let operations = line.split(' ').map(str::parse).collect::<Result<Vec<_>>>()?;
+            ensure!((2..=3).contains(&operations.len()), "{line:?} is neither a pair nor a triple");
+            Ok(operations)
         };
-        text.lines().map(pair).collect::<Result<_>>().map(Self)
+        text.lines().map(sequence).collect::<Result<_>>().map(Self)
     }
 }
 
@@ -206,6 +281,23 @@ mod tests {
             assert_eq!(step.to_string().parse::<Step>().unwrap(), step);
             recorded += &Coverage::line(Operation::Backup, step.operation);
         }
+    }
+
+    #[test]
+    fn no_triple_on_volumes_is_repeated_while_another_is_untried() {
+        let passed = [Operation::MoveVolume, Operation::Configure, Operation::Backup];
+        let on_volumes = last_on_volumes(Operation::ALL, usize::MAX);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut recorded = String::new();
+        let mut drawn = BTreeSet::new();
+
+        while drawn.len() < on_volumes.len() {
+            let coverage: Coverage = recorded.parse().unwrap();
+            let operation = coverage.draw_after(&passed, Operation::ALL, &mut random).unwrap().operation;
+            assert!(!operation.touches_volumes() || drawn.insert(operation), "{operation:?}");
+            recorded += &Coverage::lines(&[&passed[..], &[operation]].concat());
+        }
+        assert!(recorded.contains("MoveVolume Backup RecoverVolumes\n"), "{recorded}");
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! An encrypted backup to a file or SeaweedFS, the loss of all hosts, and the restore of docs/operate/restore.md.
 
 use std::fs;
+use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use windlass_tests::lab::{binary, eventually, expect};
 
 use crate::site::Site;
@@ -11,7 +12,8 @@ use crate::{nat, redis};
 
 /// The path of SeaweedFS's binary.
 const WEED: &str = "WINDLASS_TEST_WEED";
-const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=windlass AWS_SECRET_ACCESS_KEY=an-example-not-a-secret";
+pub(crate) const CREDENTIALS: &str =
+    "AWS_ACCESS_KEY_ID=windlass AWS_SECRET_ACCESS_KEY=an-example-not-a-secret";
 const URL: &str = "s3://backups/site";
 
 /// Creates a key on the workstation, and configures backups to be encrypted for it.
@@ -24,23 +26,30 @@ pub(crate) fn encrypt_backups(site: &mut Site) -> Result<()> {
 
 /// Takes the last host out of the file, runs SeaweedFS there, and configures backups to it.
 pub(crate) fn start_s3(site: &mut Site) -> Result<()> {
-    let weed = std::env::var(WEED).context("run this as `cargo xtask whole-cluster`")?;
     let host = site.hosts().pop().context("the file has no host")?;
     site.file["hosts"].as_array_mut().map(Vec::pop);
-    let address = site.address(&host);
+    site.shell(&host, "ip route delete default")?;
+    site.file["config"]["backup"]["s3"] = serve_bucket(site, &host)?;
+    encrypt_backups(site)
+}
+
+/// Runs SeaweedFS on a host that is in no cluster. Returns the configuration's `backup.s3`.
+pub(crate) fn serve_bucket(site: &Site, host: &str) -> Result<Value> {
+    let weed = std::env::var(WEED).context("run this test through `cargo xtask`")?;
     // SeaweedFS has sockets in /tmp, which the hosts otherwise share with this machine.
     let script = format!(
-        "ip route delete default
-         touch /run/weed; mount --bind {weed} /run/weed
+        "touch /run/weed; mount --bind {weed} /run/weed
          mount -t tmpfs tmpfs /tmp; cd /tmp
-         {CREDENTIALS} setsid /run/weed server -s3 -dir=/tmp -ip={address} -master.telemetry=false \
+         {CREDENTIALS} setsid /run/weed server -s3 -dir=/tmp -ip=127.0.0.1 -ip.bind=0.0.0.0 -master.telemetry=false \
              -master.volumeSizeLimitMB=64 -volume.max=32 </dev/null >/var/log/weed.log 2>&1 &"
     );
-    site.shell(&host, &script)?;
-    let create = format!("curl -fsS --noproxy '*' -X POST http://{address}:8888/buckets/backups/");
-    eventually("the bucket", || site.shell(&host, &create))?;
-    site.file["config"]["backup"]["s3"] = json!({ "url": URL, "endpoint": format!("http://{address}:8333") });
-    encrypt_backups(site)
+    site.shell(host, &script)?;
+
+    let create = "curl -fsS --noproxy '*' -X POST http://127.0.0.1:8888/buckets/backups/";
+    eventually("the bucket", || site.shell(host, create))?;
+    let address = SocketAddr::new(site.address(host), 8333);
+    eventually("the S3 port", || Ok(TcpStream::connect(address)?))?;
+    Ok(json!({ "url": URL, "endpoint": format!("http://{address}") }))
 }
 
 /// Backs up while Redis takes writes, destroys all hosts, and expects every write from before the backup on new ones.

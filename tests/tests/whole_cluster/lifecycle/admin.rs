@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
+use rand::{Rng, SeedableRng};
 use serde::Serialize;
 use serde_json::{Value, json};
 use windlass_tests::lab::{binary, call, eventually};
@@ -15,9 +15,11 @@ use windlass_tests::lifecycle::sequence::Disturbance;
 
 use super::hosts::{HOSTS, Host, Hosts, Invocation};
 use super::layout;
-use super::writers::{Database, Ledgers, Writers};
+use super::writers::{Database, Ledgers, Target, Writers};
 
 const IMAGE: &str = "docker.io/library/busybox:1";
+/// The share of clusters that encrypt their backups and upload them.
+const BUCKET_SHARE: f64 = 0.7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -47,6 +49,17 @@ pub(super) struct Archive {
     pub path: String,
     /// The writes that were acknowledged before the backup began.
     pub ledgers: Ledgers,
+    pub places: Places,
+}
+
+/// Where each database's data is: its node, and how often a restore or a recovery has replaced it.
+pub(super) type Places = BTreeMap<Database, (Option<Host>, usize)>;
+
+/// The command that a restore has printed for the volumes. It is run once the nodes have joined.
+pub(super) struct PrintedRecovery {
+    pub command: String,
+    /// The archive that was restored, if the command can do no better than to take its copies.
+    pub source: Option<Archive>,
 }
 
 pub(super) struct Admin<'a> {
@@ -72,8 +85,11 @@ pub(super) struct Admin<'a> {
     pub databases: BTreeSet<Database>,
     /// The databases whose only copy was destroyed.
     pub destroyed: BTreeSet<Database>,
-    /// The arguments that the last restore printed for its volumes, to be run once the nodes have joined.
-    pub printed_volume_restore: Option<String>,
+    /// How often a restore or a recovery has replaced each database's data.
+    pub replacements: BTreeMap<Database, usize>,
+    /// The writes that are in a consistent copy in the bucket, and that a recovery must therefore bring back.
+    pub uploaded: Ledgers,
+    pub printed_recovery: Option<PrintedRecovery>,
     /// What goes wrong with the current step's main command.
     pub disturbance: Option<Disturbance>,
 }
@@ -111,7 +127,9 @@ impl<'a> Admin<'a> {
             archives: Vec::new(),
             databases: [Database(0), Database(1)].into(),
             destroyed: BTreeSet::new(),
-            printed_volume_restore: None,
+            replacements: BTreeMap::new(),
+            uploaded: Ledgers::new(),
+            printed_recovery: None,
             disturbance: None,
         };
 
@@ -121,6 +139,12 @@ impl<'a> Admin<'a> {
         call("wladm", &["image", "build", &context, "-t", IMAGE, "-o", &hosts.site.path("image.tar")], "")?;
 
         hosts.run(&admin.apply(&admin.file())?)?.checked()?;
+        // Release 0.4.0 knows only this switch.
+        admin
+            .wlctl("-n kube-system create configmap windlass-backup --from-literal consistentCopies=true")?;
+        if admin.random.random_bool(BUCKET_SHARE) {
+            admin.add_bucket()?;
+        }
         admin.settle()?;
         admin.back_up()?.checked()?;
         Ok(admin)
@@ -168,10 +192,23 @@ impl<'a> Admin<'a> {
         eventually(arguments, || self.hosts.wlctl(self.trusted[0], arguments))
     }
 
-    pub(super) fn deploy(&self, database: Database) -> Result<()> {
-        let path = self.hosts.site.path("database.yaml");
-        fs::write(&path, database.manifest())?;
+    pub(super) fn deploy(&self, manifest: &str) -> Result<()> {
+        let path = self.hosts.site.path("manifest.yaml");
+        fs::write(&path, manifest)?;
         self.wlctl(&format!("apply -f {path}")).map(drop)
+    }
+
+    pub(super) fn places(&self) -> Places {
+        let place = |database: &Database| {
+            (self.writers.node_of(*database), self.replacements.get(database).copied().unwrap_or_default())
+        };
+        self.databases.iter().map(|database| (*database, place(database))).collect()
+    }
+
+    /// Records that the user agrees to return a database to the writes in `earlier`.
+    pub(super) fn give_up_writes(&mut self, database: Database, earlier: &Ledgers) {
+        self.writers.roll_back(Target::Volume(database), earlier);
+        *self.replacements.entry(database).or_default() += 1;
     }
 
     /// Stands in for a registry. A host without a running runtime gets the image in a later call.

@@ -11,6 +11,7 @@ spec:
       - name: database
         image: busybox:1
         imagePullPolicy: Never
+        resources: {requests: {memory: MEMORY}}
         env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         command:
         - sh
@@ -29,7 +30,7 @@ spec:
           httpd -f -h /www & wait
         volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
-  - metadata: {name: data}
+  - metadata: {name: data, annotations: {ANNOTATIONS}}
     spec: {storageClassName: CLASS, accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}
 ---
 apiVersion: v1

@@ -27,13 +27,11 @@ impl Admin<'_> {
                 hosts.finish(process)
             }
             Some(Disturbance::LateYes) if command.line.ends_with(" --yes") => {
-                // script(1) provides the terminal.
-                let line = format!("script -qefc '{}' /dev/null", command.line.trim_end_matches(" --yes"));
-                let mut late = hosts.spawn(&Invocation { host: command.host, line })?;
-                late.wait_for(|output| output.contains("Type yes"))?;
+                let line = command.line.trim_end_matches(" --yes").to_owned();
+                let mut late = hosts.spawn_until_prompt(&Invocation { host: command.host, line })?;
 
                 let first = hosts.run(command)?;
-                late.send(&"yes\n".repeat(5));
+                late.confirm();
                 either(first, hosts.finish(late)?)
             }
             Some(Disturbance::Twice | Disturbance::LateYes) => {

@@ -125,6 +125,22 @@ impl<'a> Hosts<'a> {
         self.finish(self.spawn(invocation)?)
     }
 
+    /// Runs a command at a terminal, and types yes if it asks.
+    pub(super) fn run_interactively(&self, invocation: &Invocation) -> Result<Exit> {
+        let mut process = self.spawn_until_prompt(invocation)?;
+        process.confirm();
+        self.finish(process)
+    }
+
+    /// Starts a command at a terminal, and waits until it asks for confirmation or ends.
+    pub(super) fn spawn_until_prompt(&self, Invocation { host, line }: &Invocation) -> Result<Process> {
+        // script(1) provides the terminal. The output bypasses it, and so has no progress bars.
+        let line = format!("script -qefc '{} >&3 2>&3' /dev/null 3>&1", line.replace('\'', r"'\''"));
+        let mut process = self.spawn(&Invocation { host: *host, line })?;
+        process.wait_for(|output| output.contains("Type yes"))?;
+        Ok(process)
+    }
+
     /// Runs a command without an entry in the transcript.
     pub(super) fn query(&self, invocation: &Invocation) -> Result<Exit> {
         Process::spawn(self.command(invocation))?.finish()

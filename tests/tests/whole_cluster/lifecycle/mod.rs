@@ -4,11 +4,14 @@
 //! remedies until the cluster is healthy, and the [`Writers`] check their ledgers.
 
 mod admin;
+mod bucket;
 mod disturbance;
+mod full_node;
 mod hosts;
 mod layout;
 mod operations;
 mod process;
+mod recoveries;
 mod remedies;
 mod restores;
 mod settle;
@@ -42,7 +45,7 @@ struct Options {
     subnet: String,
     /// The binaries with which a cluster is created, if its first step is to be an upgrade.
     previous: Option<PathBuf>,
-    /// The file of the pairs that have passed. Runs share it.
+    /// The file of the sequences that have passed. Runs share it.
     pairs: PathBuf,
     results: PathBuf,
 }
@@ -59,12 +62,15 @@ fn no_sequence_loses_data_or_splits_the_cluster() -> Result<()> {
     let mut seed = options.seed;
     while Instant::now() < deadline {
         let mut taken = Vec::new();
-        if let Err(error) = live(&options, seed, &given, deadline, &mut taken) {
+        let mut fail = |taken: &[Step], error: &str| {
             let steps = Vec::from_iter(taken.iter().map(Step::to_string)).join(",");
             let layout = layout::draw(seed, options.previous.is_some());
-            let failure = format!("--seed {seed} --steps {steps}\nin {layout:?}\n{error:#}");
+            let failure = format!("--seed {seed} --steps {steps}\nin {layout:?}\n{error}");
             println!("FAILED: {failure}");
             failures.push(failure);
+        };
+        if let Err(error) = live(&options, seed, &given, deadline, &mut taken, &mut fail) {
+            fail(&taken, &format!("{error:#}"));
         }
         if !given.is_empty() || taken.is_empty() {
             break;
@@ -77,16 +83,18 @@ fn no_sequence_loses_data_or_splits_the_cluster() -> Result<()> {
     Ok(())
 }
 
-/// Creates a cluster, and takes the `given` steps, or else drawn ones until the deadline.
+/// Creates a cluster, and takes the `given` steps, or else drawn ones until the deadline. A wrong rejection harms
+/// nothing, so it goes to `fail`, and the cluster lives on.
 fn live(
     options: &Options,
     seed: u64,
     given: &[Step],
     deadline: Instant,
     taken: &mut Vec<Step>,
+    fail: &mut dyn FnMut(&[Step], &str),
 ) -> Result<()> {
     let layout = layout::draw(seed, options.previous.is_some());
-    let site = Site::boot_as(&options.lab, &options.subnet, layout, 3, 2)?;
+    let site = Site::boot_as(&options.lab, &options.subnet, layout, 3, 3)?;
     let hosts = Hosts::new(&site, &options.results.join(format!("seed-{seed}.log")))?;
     let writers = Writers::new(&hosts);
 
@@ -94,10 +102,10 @@ fn live(
         let mut admin = Admin::create(&hosts, &writers, seed, options.previous.as_deref())?;
         // The steps are drawn apart from their details, so that `--steps` repeats those.
         let mut random = StdRng::seed_from_u64(!seed);
-        let mut previous = Operation::Backup;
+        let mut passed = vec![Operation::Backup];
         loop {
             let next = if given.is_empty() {
-                let drawn = coverage(options)?.draw(previous, &admin.possible_operations(), &mut random);
+                let drawn = coverage(options)?.draw_after(&passed, &admin.possible_operations(), &mut random);
                 drawn.filter(|_| Instant::now() < deadline)
             } else {
                 given.get(taken.len()).copied()
@@ -108,12 +116,12 @@ fn live(
             hosts.announce(&format!("Step {}: {step}", taken.len()));
             match admin.take(step)? {
                 Outcome::Done if given.is_empty() => {
-                    let line = Coverage::line(previous, step.operation);
-                    File::options().append(true).open(&options.pairs)?.write_all(line.as_bytes())?;
-                    previous = step.operation;
+                    passed.push(step.operation);
+                    let lines = Coverage::lines(&passed);
+                    File::options().append(true).open(&options.pairs)?.write_all(lines.as_bytes())?;
                 }
                 Outcome::Done => {}
-                Outcome::Rejected(error) => hosts.announce(&format!("Rejected: {error}")),
+                Outcome::Rejected(error) => fail(taken, &format!("wladm rejects a valid operation: {error}")),
             }
         }
     });

@@ -1,4 +1,4 @@
-//! What each operation consists of, except the restores.
+//! What each operation consists of, except the restores, the recoveries and the full node.
 
 use anyhow::{Context, Result, bail, ensure};
 use rand::Rng;
@@ -12,7 +12,7 @@ use super::writers::{Database, MAX_DATABASES, Target};
 
 pub(super) enum Outcome {
     Done,
-    /// wladm did not do it, with this error. That loses nothing, but covers no pair either.
+    /// wladm did not do it, with this error, although the cluster was healthy and nothing interfered.
     Rejected(String),
 }
 
@@ -36,6 +36,7 @@ impl Admin<'_> {
             Operation::Remove | Operation::ChangeRole => !self.dispensable().is_empty(),
             Operation::Replace => !self.replaceable().is_empty(),
             Operation::RecoverVolumes => !self.losable_database_hosts().is_empty(),
+            Operation::RebuildFromBucket => self.has_bucket(),
             _ => true,
         };
         Operation::ALL.iter().copied().filter(is_possible).collect()
@@ -74,6 +75,8 @@ impl Admin<'_> {
             Operation::Replace => self.replace(),
             Operation::RebuildStore => self.rebuild_store(),
             Operation::Outage => self.cut_power(),
+            Operation::RebuildFromBucket => self.rebuild_from_bucket(),
+            Operation::FillNode => self.fill_node(),
             other => bail!("the driver lacks {other:?}"),
         }?;
         self.settle()?;
@@ -88,7 +91,8 @@ impl Admin<'_> {
         let exit = self.on_control_plane(&format!("backup --volumes --output {directory}/"))?;
         if exit.is_success {
             let path = exit.output.lines().rfind(|line| line.starts_with(&directory));
-            self.archives.push(Archive { path: path.context("no archive is named")?.to_owned(), ledgers });
+            let path = path.context("no archive is named")?.to_owned();
+            self.archives.push(Archive { path, ledgers, places: self.places() });
         }
         Ok(exit)
     }
@@ -119,10 +123,16 @@ impl Admin<'_> {
         self.perform(&self.wladm(host, arguments))
     }
 
-    /// Applies the edited file. After a failure, [`Admin::settle`] sees the edit through.
+    /// Runs the step's main command once. If a disturbance fails it, [`Admin::settle`] completes it with the file.
+    fn attempt(&mut self, command: &Invocation) -> Result<Outcome> {
+        let is_disturbed = self.disturbance.is_some();
+        let exit = self.run_disturbed(command)?;
+        self.must_apply |= !exit.is_success;
+        Ok(if is_disturbed { Outcome::Done } else { exit.into() })
+    }
+
     fn apply_edit(&mut self) -> Result<Outcome> {
-        self.must_apply = !self.run_disturbed(&self.apply(&self.file())?)?.is_success;
-        Ok(Outcome::Done)
+        self.attempt(&self.apply(&self.file())?)
     }
 
     /// Applies a file by mistake, and returns whether wladm took it.
@@ -214,7 +224,9 @@ impl Admin<'_> {
         }
 
         // This renews the workstation's kubeconfig.
-        self.apply_edit()?;
+        if let rejected @ Outcome::Rejected(_) = self.apply_edit()? {
+            return Ok(rejected);
+        }
         self.disturbance = for_finish;
         self.on_control_plane("certs rotate-ca --finish").map(Outcome::from)
     }
@@ -256,8 +268,7 @@ impl Admin<'_> {
 
         // The file then resets the host, or completes the removal.
         self.must_apply = true;
-        self.run_disturbed(&self.wladm(self.trusted[0], &format!("node remove {host} --move-volumes")))?;
-        Ok(Outcome::Done)
+        self.attempt(&self.wladm(self.trusted[0], &format!("node remove {host} --move-volumes")))
     }
 
     fn replace(&mut self) -> Result<Outcome> {
@@ -266,8 +277,7 @@ impl Admin<'_> {
         self.trusted.retain(|trusted| *trusted != host);
 
         self.must_apply = true;
-        self.run_disturbed(&self.wladm(self.trusted[0], &format!("node remove {host} --force")))?;
-        Ok(Outcome::Done)
+        self.attempt(&self.wladm(self.trusted[0], &format!("node remove {host} --force")))
     }
 
     fn rebuild_store(&mut self) -> Result<Outcome> {

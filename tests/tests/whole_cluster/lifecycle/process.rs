@@ -45,10 +45,10 @@ impl Process {
         Ok(())
     }
 
-    /// Types `text` and ends the input. The command may have exited already.
-    pub(super) fn send(&mut self, text: &str) {
+    /// Types yes for each question, and ends the input. The command may have exited already.
+    pub(super) fn confirm(&mut self) {
         if let Some(mut input) = self.child.stdin.take() {
-            let _ = input.write_all(text.as_bytes());
+            let _ = input.write_all("yes\n".repeat(5).as_bytes());
         }
     }
 

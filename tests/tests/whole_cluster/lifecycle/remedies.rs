@@ -170,21 +170,23 @@ impl Admin<'_> {
         }
     }
 
-    fn run_printed(&mut self, host: Host, command: &str) -> Result<Exit> {
-        let Some(arguments) = command.strip_prefix("wladm ") else {
-            return self.hosts.run(&Invocation { host: Some(host), line: command.to_owned() });
-        };
-        let arguments = arguments.replace(" IP", &format!(" {}", self.hosts.address(self.trusted[0])));
-        self.must_apply |= arguments.starts_with("reset") || arguments.starts_with("node remove");
-
-        // Without a terminal, a command that would ask a question asks for this flag.
-        let mut exit = self.hosts.run(&self.wladm(host, &arguments))?;
-        if !exit.is_success && exit.error().contains("--yes") {
-            exit = self.hosts.run(&self.wladm(host, &format!("{arguments} --yes")))?;
+    /// A printed command, with its placeholders filled in and nothing else changed.
+    pub(super) fn printed(&self, host: Host, command: &str) -> Invocation {
+        let line = command
+            .replace(" IP", &format!(" {}", self.hosts.address(self.trusted[0])))
+            .replace(" KEY_FILE", &format!(" {}", self.key_file()));
+        match line.strip_prefix("wladm ") {
+            Some(arguments) => self.wladm(host, arguments),
+            None => Invocation { host: Some(host), line },
         }
+    }
+
+    pub(super) fn run_printed(&mut self, host: Host, command: &str) -> Result<Exit> {
+        self.must_apply |= command.starts_with("wladm reset") || command.starts_with("wladm node remove");
+        let exit = self.hosts.run_interactively(&self.printed(host, command))?;
 
         let join = exit.output.lines().find_map(|line| line.trim().strip_prefix("wladm join "));
-        match join.zip(first_host(&arguments, &HOSTS)) {
+        match join.zip(first_host(command, &HOSTS)) {
             Some((flags, node)) => self.hosts.run(&self.wladm(node, &format!("join {flags}"))),
             None => Ok(exit),
         }

@@ -1,11 +1,9 @@
 //! Each kind of restore, by the steps of docs/operate/restore.md, and what the user thereby agrees to lose.
 
-use std::time::Instant;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use windlass_tests::lab::eventually;
 
-use super::admin::{Admin, Archive, Role, without};
+use super::admin::{Admin, Archive, PrintedRecovery, Role, without};
 use super::hosts::{HOSTS, Host, Invocation, Outage};
 use super::operations::Outcome;
 use super::writers::{Database, Ledgers, Target};
@@ -17,7 +15,7 @@ impl Admin<'_> {
 
         self.writers.roll_back(Target::Api, &archive.ledgers);
         self.disconnect_other_members(host)?;
-        self.restore(host, &archive.path)
+        self.restore(host, &self.source(&archive.path), Some(&archive))
     }
 
     pub(super) fn restore_survivor(&mut self) -> Result<Outcome> {
@@ -25,7 +23,7 @@ impl Admin<'_> {
 
         self.keep_replicated_writes()?;
         self.disconnect_other_members(host)?;
-        self.restore(host, "--from-local-data")
+        self.restore(host, "--from-local-data", None)
     }
 
     pub(super) fn restore_fresh(&mut self) -> Result<Outcome> {
@@ -34,7 +32,7 @@ impl Admin<'_> {
 
         self.writers.roll_back(Target::Api, &archive.ledgers);
         members.iter().try_for_each(|host| self.destroy(host))?;
-        self.restore_on_empty_host(&members, &archive.path)
+        self.restore_on_empty_host(&members, &archive.path, Some(&archive))
     }
 
     pub(super) fn restore_last_copy(&mut self) -> Result<Outcome> {
@@ -49,7 +47,7 @@ impl Admin<'_> {
         self.hosts.run(&backup)?.checked().context("the last member gives no backup")?;
 
         self.hosts.disconnect(survivor, Outage::PowerCut)?;
-        self.restore_on_empty_host(&lost, &path)
+        self.restore_on_empty_host(&lost, &path, None)
     }
 
     pub(super) fn restore_volume(&mut self) -> Result<Outcome> {
@@ -61,68 +59,13 @@ impl Admin<'_> {
         self.overwrite(database, &archive, "").map(|()| Outcome::Done)
     }
 
-    /// The databases go back to a backup that a surviving control plane has. Their host is off until they take writes
-    /// elsewhere, and must then keep its newer copies without serving them.
-    pub(super) fn recover_volumes(&mut self) -> Result<Outcome> {
-        let lost = self.choose(self.losable_database_hosts())?;
-        let databases = self.databases_on(lost);
-        self.trusted.retain(|host| *host != lost);
-        let survivor = self.choose(self.trusted.clone())?;
-
-        // Without writes the copies are consistent, so no earlier backup is preferred to this one.
-        databases.iter().for_each(|database| self.writers.route(Target::Volume(*database), Vec::new()));
-        let saved = self.writers.ledgers();
-        eventually("consistent copies", || {
-            let table = self.hosts.run(&self.wladm(survivor, "backup --volumes"))?.checked()?;
-            let mut own = table
-                .lines()
-                .filter(|row| databases.iter().any(|database| row.starts_with(&database.claim())));
-            ensure!(own.all(|row| !row.contains("inconsistent")), "{table}");
-            Ok(())
-        })?;
-        self.await_writes(&databases)?;
-
-        self.hosts.disconnect(lost, Outage::PowerCut)?;
-        databases.iter().for_each(|database| self.writers.roll_back(Target::Volume(*database), &saved));
-        let command = format!("volume recover {lost}");
-        eventually("status to name the claims and the command", || {
-            let status = self.hosts.query(&self.wladm(survivor, "status"))?.output;
-            let line = status.lines().find(|line| line.contains(&command)).with_context(|| status.clone())?;
-            ensure!(databases.iter().all(|database| line.contains(&database.claim())), "{line}");
-            Ok(())
-        })?;
-        self.complete(&self.wladm(survivor, &format!("{command} --yes")))?;
-        self.await_writes(&databases)?;
-
-        self.hosts.reconnect(lost)?;
-        for database in &databases {
-            let volume =
-                self.wlctl(&format!("get pvc data-{database}-0 -o jsonpath={{.spec.volumeName}}"))?;
-            let kept = format!("ls -d /var/lib/windlass/volumes/.move-*-{}/data", volume.trim());
-            eventually("the returned host to set its copy aside", || self.hosts.site.shell(lost, &kept))?;
-        }
-        Ok(Outcome::Done)
-    }
-
-    /// Resumes the databases' writers, and waits until each has succeeded.
-    fn await_writes(&self, databases: &[Database]) -> Result<()> {
-        let resumed = Instant::now();
-        databases.iter().map(|database| Target::Volume(*database)).try_for_each(|target| {
-            self.writers.route(target, self.trusted.clone());
-            eventually("a write", || {
-                ensure!(self.writers.has_written_since(target, resumed), "{target:?} takes none");
-                Ok(())
-            })
-        })
-    }
-
     /// The host is cut off from the cluster during the restore, and is connected again by mistake.
     pub(super) fn rehearse(&mut self) -> Result<Outcome> {
         let archive = self.choose(self.archives.clone())?;
         let host = self.choose(self.spares())?;
 
         self.hosts.disconnect(host, Outage::Partition)?;
-        self.complete(&self.wladm(host, &format!("restore {} --yes", archive.path)))?;
+        self.complete(&self.wladm(host, &format!("restore {} --yes", self.source(&archive.path))))?;
         self.hosts.reconnect(host)?;
         self.ensure_split_is_reported(Some(host))?;
         eventually("a write beside the rehearsal", || self.mark(self.trusted[0]))?;
@@ -137,25 +80,28 @@ impl Admin<'_> {
         let Some(archive) =
             self.archives.iter().rfind(|archive| archive.ledgers.contains_key(&target)).cloned()
         else {
-            self.writers.roll_back(target, &Ledgers::new());
+            self.give_up_writes(database, &Ledgers::new());
+            self.uploaded.remove(&target);
             let objects = format!("statefulset/{database} pvc/data-{database}-0");
             return self.wlctl(&format!("delete --ignore-not-found {objects}")).map(drop);
         };
 
         // The claim is missing if the cluster has returned to a state from before it.
-        self.deploy(database)?;
+        self.deploy(&database.manifest())?;
         self.wlctl(&format!("wait pvc/data-{database}-0 --for=jsonpath={{.status.phase}}=Bound"))?;
         let node = self.choose(self.nodes())?;
         self.overwrite(database, &archive, &format!("--to-node {node}"))
     }
 
     fn overwrite(&mut self, database: Database, archive: &Archive, flags: &str) -> Result<()> {
-        self.writers.roll_back(Target::Volume(database), &archive.ledgers);
+        self.give_up_writes(database, &archive.ledgers);
+        self.uploaded.remove(&Target::Volume(database));
         self.wlctl(&format!("scale statefulset/{database} --replicas 0"))?;
         self.wlctl(&format!("delete --ignore-not-found pod/{database}-0"))?;
 
+        let source = self.source(&archive.path);
         let arguments =
-            format!("restore --volumes {} --claim {} --overwrite {flags}", archive.path, database.claim());
+            format!("restore --volumes {source} --claim {} --overwrite {flags}", database.claim());
         self.complete(&self.wladm(self.trusted[0], &arguments))?;
         self.wlctl(&format!("scale statefulset/{database} --replicas 1")).map(drop)
     }
@@ -176,7 +122,12 @@ impl Admin<'_> {
     }
 
     /// Restores on one of the `lost` hosts, or on a spare that takes its place in the file.
-    fn restore_on_empty_host(&mut self, lost: &[Host], archive: &str) -> Result<Outcome> {
+    pub(super) fn restore_on_empty_host(
+        &mut self,
+        lost: &[Host],
+        path: &str,
+        archive: Option<&Archive>,
+    ) -> Result<Outcome> {
         let predecessor =
             self.choose(self.control_planes().into_iter().filter(|host| lost.contains(host)))?;
         let host = self.choose(self.spares().into_iter().take(1).chain([predecessor]))?;
@@ -187,13 +138,14 @@ impl Admin<'_> {
         self.entries.insert(host, entry);
 
         self.hosts.reconnect(host)?;
-        self.restore(host, &format!("{archive} {flag}"))
+        self.restore(host, &format!("{} {flag}", self.source(path)), archive)
     }
 
-    fn restore(&mut self, host: Host, source: &str) -> Result<Outcome> {
+    fn restore(&mut self, host: Host, source: &str, archive: Option<&Archive>) -> Result<Outcome> {
         self.trusted = vec![host];
         self.must_apply = true;
-        let output = self.complete(&self.wladm(host, &format!("restore {source} --yes")))?;
+        let command = self.with_credentials(self.wladm(host, &format!("restore {source} --yes")));
+        let output = self.complete(&command)?;
         self.writers.route(Target::Api, vec![host]);
 
         // A user runs what the restore prints. None of that may lose a write.
@@ -204,7 +156,9 @@ impl Admin<'_> {
                     self.hosts.run(&self.wladm(worker, arguments))?;
                 }
             } else if arguments.starts_with("volume recover") {
-                self.printed_volume_restore = Some(format!("{arguments} --yes"));
+                let source = archive.filter(|archive| self.has_places_of(archive)).cloned();
+                self.printed_recovery =
+                    Some(PrintedRecovery { command: format!("wladm {arguments}"), source });
             }
         }
 
@@ -213,7 +167,7 @@ impl Admin<'_> {
     }
 
     /// Runs the step's main command, and repeats it after a disturbance, until the disturbed host has recovered.
-    fn complete(&mut self, command: &Invocation) -> Result<String> {
+    pub(super) fn complete(&mut self, command: &Invocation) -> Result<String> {
         let is_disturbed = self.disturbance.is_some();
         match self.run_disturbed(command)?.checked() {
             // The file moves the data later.
@@ -222,9 +176,9 @@ impl Admin<'_> {
                 self.complete(&Invocation { host: command.host, line: format!("{start}--yes") })
             }
             Err(_) if is_disturbed => {
-                eventually("the repeated restore", || self.hosts.run(command)?.checked())
+                eventually("the repeated command", || self.hosts.run(command)?.checked())
             }
-            result => result.context("the restore failed"),
+            result => result.context("the command failed"),
         }
     }
 }

@@ -83,6 +83,11 @@ impl Admin<'_> {
         })
     }
 
+    /// The problems that status reports on `host`.
+    pub(super) fn problems(&self, host: Host) -> Result<Vec<Problem>> {
+        Ok(self.status(host)?.problems)
+    }
+
     /// Writes an object through the host's API server, and returns its name.
     pub(super) fn mark(&self, host: Host) -> Result<String> {
         let name = format!("marker-{}", rand::random::<u64>());
@@ -119,11 +124,11 @@ impl Admin<'_> {
                 return Ok(Round::Repaired);
             }
             problems.splice(0..0, Problem::in_error(exit.error(), None));
+        } else if let Some(printed) = self.printed_recovery.take() {
+            self.run_printed_recovery(printed)?;
+            return Ok(Round::Repaired);
         } else if let Some(database) = self.destroyed.pop_first() {
             self.recover(database)?;
-            return Ok(Round::Repaired);
-        } else if let Some(arguments) = self.printed_volume_restore.take() {
-            self.hosts.run(&self.wladm(self.trusted[0], &arguments))?;
             return Ok(Round::Repaired);
         }
 
@@ -136,7 +141,7 @@ impl Admin<'_> {
         }
 
         let missing = Vec::from_iter(self.databases.iter().filter(|database| !deployed.contains(database)));
-        missing.iter().try_for_each(|database| self.deploy(**database))?;
+        missing.iter().try_for_each(|database| self.deploy(&database.manifest()))?;
         Ok(if missing.is_empty() { Round::Healthy } else { Round::Repaired })
     }
 

@@ -14,6 +14,8 @@ use windlass_tests::lifecycle::remedy::first_host;
 use super::hosts::{HOSTS, Host, Hosts};
 
 pub(super) const MAX_DATABASES: u16 = 4;
+/// What each database requests.
+pub(super) const MEMORY_KIB: usize = 128 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A StatefulSet of `database.yaml`.
@@ -28,7 +30,15 @@ impl Database {
     pub(super) fn manifest(self) -> String {
         let class = if self.0.is_multiple_of(2) { "windlass-local" } else { "windlass-sized" };
         let named = include_str!("database.yaml").replace("NAME", &self.to_string());
-        named.replace("CLASS", class).replace("PORT", &self.port().to_string())
+        let annotations =
+            if self.is_stopped_for_backups() { "local.windlass.dev/backup: stop-pods" } else { "" };
+        let sized = named.replace("CLASS", class).replace("MEMORY", &format!("{MEMORY_KIB}Ki"));
+        sized.replace("ANNOTATIONS", annotations).replace("PORT", &self.port().to_string())
+    }
+
+    /// True for one database of each class.
+    pub(super) fn is_stopped_for_backups(self) -> bool {
+        matches!(self.0, 1 | 2)
     }
 
     fn port(self) -> u16 {
