@@ -87,7 +87,7 @@ fn retention(keep: usize, existing: &str) -> Retention {
     Retention {
         keep,
         now: day(100),
-        claims: existing.split(' ').map(claim).collect(),
+        claims: existing.split(' ').map(|word| (claim(word), "default".to_owned())).collect(),
         volumes: bound.map(|word| (format!("pvc-{word}"), day(0))).collect(),
         histories: Default::default(),
     }
