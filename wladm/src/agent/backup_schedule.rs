@@ -280,7 +280,7 @@ impl Runner {
         let saved = backup::create(source, SCHEDULED, None).await;
         if let Ok(saved) = &saved {
             info!(path = %saved.path.display(), "wrote a backup");
-            self.unsaved = backup::failures(&saved.volumes).inspect(|text| error!("{text}"));
+            self.unsaved = saved.failure.clone().inspect(|text| error!("{text}"));
         }
 
         let failure = saved.as_ref().err().map(|error| format!("{error:#}"));

@@ -19,9 +19,9 @@ use crate::store::history::{Ancestry, LocalHistory};
 
 /// The reason of the archives that the agent writes and removes.
 pub(crate) const SCHEDULED: &str = "scheduled";
-/// Appended to the reason of an archive with all local volumes.
+/// Appended to the reason of an archive with all local volumes, except any that their own contents or size kept out.
 pub(crate) const VOLUMES: &str = "-volumes";
-/// Appended to the reason of an archive that lacks some local volumes.
+/// Appended to the reason of an archive that lacks local volumes for another reason, such as a node that is down.
 pub(crate) const INCOMPLETE: &str = "-incomplete";
 /// Separates a writer's name from the time of its cluster's last restore on a fresh host.
 const RESTORED: &str = "-restored-";

@@ -61,6 +61,11 @@ impl Reserve {
         Ok((spare.saturating_sub(reserve - minimum), reserve))
     }
 
+    /// The bytes that the filesystem of `file` has beyond its reserve.
+    pub(crate) fn spare(&self, file: &File) -> io::Result<u64> {
+        Ok(self.spare_and_reserve(file)?.0.try_into().unwrap_or(u64::MAX))
+    }
+
     /// Fails unless the filesystem of `file` has this much beyond its reserve.
     pub(crate) fn ensure(&self, file: &File, bytes: u64, inodes: u64) -> io::Result<()> {
         let (stats, (spare, reserve)) = (fstatvfs(file)?, self.spare_and_reserve(file)?);

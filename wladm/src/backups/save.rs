@@ -194,6 +194,10 @@ impl PartialArchive {
         write().with_context(|| format!("cannot write {}", self.path.display()))
     }
 
+    pub(crate) fn directory(&self) -> &Path {
+        self.path.parent().expect("`new` has checked it")
+    }
+
     /// The archive's path, with `suffix` after its reason unless the user chose the name.
     pub(crate) fn path_with(&self, suffix: &str) -> PathBuf {
         let Some(mut name) = self.name.clone() else { return self.path.clone() };

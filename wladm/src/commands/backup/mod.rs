@@ -134,7 +134,7 @@ fn verify(archive: &Archive) -> Result<()> {
     // Only root can read the host's state, and a host need not have any.
     let host = Host::find(Path::new("/")).ok().flatten();
     let summary = StoreBinary::find(host.as_ref())?.verify(archive)?;
-    let volumes = backup::entries(archive)?;
+    let volumes = backup::verified_entries(archive)?;
     let manifest = &archive.manifest;
     let planes = manifest.cluster.control_planes.iter().map(|one| format!("{} ({})", one.name, one.address));
     println!("{} is intact.", archive.path.display());

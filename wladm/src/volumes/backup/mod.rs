@@ -10,7 +10,11 @@ pub(crate) mod stranded;
 pub(super) mod pause;
 
 mod consistency;
+mod events;
+mod fetch;
+mod plan;
 mod save;
+mod spool;
 
 use std::io::{BufRead, Read};
 
@@ -19,12 +23,15 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::consistency::Consistency;
 use self::consistency::SavedCopy;
+pub(crate) use self::fetch::Source;
 pub(crate) use self::pause::PodStopper;
-pub(crate) use self::save::{Source, create};
+pub(crate) use self::save::create;
 use super::model::Volume;
+use super::transfer::tree;
 use super::transfer::wire::{ChunkReader, read_line};
 use crate::backups::archive::Archive;
 use crate::backups::space;
+use crate::terminal::excerpt;
 
 const MAX_VOLUMES: usize = 100_000;
 
@@ -38,7 +45,7 @@ pub(crate) struct Entry {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Outcome {
     Saved(SavedCopy),
-    /// The section's data is partial or empty, and is never restored.
+    /// The section's data is never restored. It is empty, or partial in an earlier release's archive.
     Failed(String),
     /// The volume is shared, or not of the built-in provisioner.
     Foreign,
@@ -78,10 +85,27 @@ impl Entry {
 
 /// The volumes in an archive. Reads all of it. Blocks.
 pub(crate) fn entries(archive: &Archive) -> Result<Vec<Entry>> {
+    visit_entries(archive, &mut |_, _| {})
+}
+
+/// As [`entries`], but a copy counts as saved only if its tree can be read. Earlier releases did not check that.
+pub(crate) fn verified_entries(archive: &Archive) -> Result<Vec<Entry>> {
+    let mut trees = Vec::new();
+    let mut entries = visit_entries(archive, &mut |_, data| trees.push(tree::verify(data)))?;
+
+    for (entry, tree) in entries.iter_mut().zip(trees) {
+        if let (Outcome::Saved(_), Err(error)) = (&entry.outcome, tree) {
+            entry.outcome = Outcome::Failed(excerpt(&format!("its data cannot be read: {error:#}")));
+        }
+    }
+    Ok(entries)
+}
+
+fn visit_entries(archive: &Archive, visit: &mut dyn FnMut(usize, &mut dyn Read)) -> Result<Vec<Entry>> {
     if !archive.manifest.has_volumes {
         return Ok(Vec::new());
     }
-    let entries = read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
+    let entries = read_sections(&mut archive.volume_sections()?, visit);
     entries.with_context(|| format!("cannot use {}: its volumes are damaged", archive.path.display()))
 }
 
@@ -111,6 +135,8 @@ pub(crate) fn describe(entries: &[Entry]) -> String {
         format!("{claim:<width$}  {node:<16}{size:>10}  {copy}")
     };
 
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_by_cached_key(|entry| entry.volume.label());
     let rows = entries.iter().map(|entry| {
         let copy = match &entry.outcome {
             Outcome::Saved(copy) => copy.to_string(),
@@ -124,8 +150,8 @@ pub(crate) fn describe(entries: &[Entry]) -> String {
 }
 
 /// A message if a local volume was not saved.
-pub(crate) fn failures(entries: &[Entry]) -> Option<String> {
-    let mut failed = entries.iter().filter_map(|entry| {
+pub(crate) fn failures<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Option<String> {
+    let mut failed = entries.into_iter().filter_map(|entry| {
         Some(format!("the archive lacks the volume {} ({})", entry.volume.label(), entry.failure()?))
     });
     let first = failed.next()?;
@@ -138,7 +164,6 @@ pub(crate) fn failures(entries: &[Entry]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volumes::transfer::tree;
 
     #[test]
     fn the_sections_of_format_version_2_open() {

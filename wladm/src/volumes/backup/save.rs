@@ -1,203 +1,230 @@
-//! Writes the sections of all volumes. A node's failure is recorded in its section; only this host's ends the backup.
+//! Writes an archive with the sections of all volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
-use client::Client;
+use anyhow::{Context, Result, anyhow};
 
-use super::pause::{self, Pauser, PodStopper};
+use super::fetch::{Cause, Fetched, Sink, Source, Unsaved};
+use super::plan::{Plan, Shares, owner};
+use super::spool::Spool;
 use super::{Entry, Outcome, entries, failures};
-use crate::backups::catalog::{self, INCOMPLETE, VOLUMES};
+use crate::backups::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
 use crate::backups::reserve::Reserve;
 use crate::backups::save::{self, PartialArchive, Snapshot};
-use crate::terminal::excerpt;
-use crate::volumes::copies::Index;
+use crate::backups::space;
+use crate::node::host::Host;
+use crate::volumes::copies::{Holdings, Index, Retention};
 use crate::volumes::model::Volume;
-use crate::volumes::objects;
-use crate::volumes::transfer::tree::Stats;
-use crate::volumes::transfer::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, write_line};
-use crate::volumes::transfer::{Connection, Request, Transfers, response};
-
-/// Where a backup gets the volumes.
-pub(crate) struct Source {
-    transfers: Transfers,
-    pauser: Pauser,
-}
-
-impl Source {
-    pub(crate) fn new(transfers: Transfers, stopper: impl PodStopper + 'static) -> Self {
-        let pauser = Pauser::new(Box::new(stopper), &transfers.host.cluster.config.backup);
-        Self { transfers, pauser }
-    }
-
-    /// A flag that is set once the backup may have stopped a pod, or run a hook.
-    pub(crate) fn has_paused(&self) -> Arc<AtomicBool> {
-        self.pauser.has_paused()
-    }
-}
+use crate::volumes::transfer::Transfers;
+use crate::volumes::transfer::wire::{ChunkWriter, write_line};
 
 /// A new archive with volumes.
 pub(crate) struct Saved {
     pub path: PathBuf,
     pub volumes: Vec<Entry>,
+    /// Why the archive is incomplete. It is not for lack of a volume that its own contents or size kept out.
+    pub failure: Option<String>,
 }
 
 /// Writes a verified archive of the cluster's state and volumes, as [`save::from_store`] does.
 pub(crate) async fn create(source: Source, reason: &str, output: Option<&Path>) -> Result<Saved> {
     let host = source.transfers.host.clone();
-    let directory = catalog::directory(&host);
+    let schedule = host.cluster.config.backup.volumes.as_ref().filter(|_| reason == SCHEDULED);
+    let keep = schedule.map(|schedule| schedule.keep);
+    let usual_directory = catalog::directory(&host);
 
     let write = move |mut draft: PartialArchive, snapshot: Snapshot<'_>| {
-        let archive = draft.fill(snapshot, Some(Box::new(|out, file| save_all(source, out, file))))?;
-        let volumes = entries(&archive)?;
+        let directory = draft.directory().to_owned();
+        let mut missing = BTreeSet::new();
+        let sections = |out: &mut dyn Write, file: &File| {
+            let plan = source.transfers.runtime.block_on(Plan::new(&source.transfers))?;
+            let mut sink = Sections::new(&source.transfers.host, &plan, &directory, out, file)?;
+            if let Some(keep) = keep.filter(|_| plan.is_shared()) {
+                sink.leave_room_for_successors(&source.transfers, &plan, keep)?;
+            }
 
-        let path = draft.path_with(if failures(&volumes).is_some() { INCOMPLETE } else { VOLUMES });
-        if path.parent() == Some(&directory) {
+            missing = source.copy_all(&plan, &mut sink)?;
+            write_line(sink.out, &None::<Volume>)
+        };
+        let archive = draft.fill(snapshot, Some(Box::new(sections)))?;
+
+        let volumes = entries(&archive)?;
+        let failure = failures(volumes.iter().filter(|entry| missing.contains(entry.volume.name())));
+        let path = draft.path_with(if failure.is_some() { INCOMPLETE } else { VOLUMES });
+        if directory == usual_directory {
             // Once this process has dropped its key, it cannot read an encrypted archive again.
             Index::of(&archive, &volumes)?.write(&path)?;
         }
         draft.publish(&path)?;
-        Ok(Saved { path, volumes })
+        Ok(Saved { path, volumes, failure })
     };
     save::from_store(&host, reason, output, write).await
 }
 
-/// Fetches the volumes, one at a time, into `out`, which ends in `file`. After an error, the agents resume any paused
-/// pods. Blocks.
-fn save_all(source: Source, out: &mut dyn Write, file: &File) -> Result<()> {
-    let Source { transfers, mut pauser } = source;
-    let volumes = transfers.runtime.block_on(Volume::list(&transfers.client))?;
-    let groups = transfers.runtime.block_on(pause::groups(&transfers.client, &volumes));
+/// Puts the volumes into the archive itself. Nothing can be taken out of its stream again, so each waits in a [`Spool`]
+/// until it is known to be a copy.
+struct Sections<'a> {
+    host: Host,
+    directory: &'a Path,
+    out: &'a mut dyn Write,
+    /// The file in which `out` ends.
+    file: &'a File,
+    reserve: Reserve,
+    /// In bytes.
+    shares: Shares,
+    /// The namespaces that get no space, each with the bytes of the expired archives that stay for its sake.
+    overdrawn: BTreeMap<String, u64>,
+    received: Option<Spool>,
+}
 
-    let reserve = Reserve::of(&transfers.host)?;
-    let mut budget =
-        TimeBudget { limit: transfers.host.cluster.config.backup.node_timeout(), spent: BTreeMap::new() };
-    let last = BTreeMap::from_iter(groups.iter().flatten().map(|volume| (volume.node(), volume.name())));
-
-    for group in &groups {
-        let group = &transfers.runtime.block_on(current(&transfers.client, group));
-        let mut pause = pauser.begin(&transfers, group);
-        for (index, volume) in group.iter().enumerate() {
-            let is_last = last.get(&volume.node()).is_none_or(|name| *name == volume.name());
-            let request = match pause.since() {
-                Some(since) => Request::SaveSince { volume: volume.clone(), since },
-                None => Request::Save(volume.clone()),
-            };
-
-            write_line(out, volume)?;
-            let mut chunks = ChunkWriter(out);
-            let save = |node| {
-                budget.spend(node, is_last, Instant::now, |limit| {
-                    match transfers.request(node, &request, limit) {
-                        Ok(connection) => fetch(connection, &mut chunks, file, &reserve),
-                        Err(error) => Ok(Err(error)),
-                    }
-                })
-            };
-            let fetched = volume.node().map(save).transpose()?;
-            chunks.finish()?;
-
-            // The last section of a group can still record a failed post hook.
-            if index + 1 == group.len() {
-                pauser.end(&transfers, group, &mut pause);
-            }
-            let outcome = match fetched {
-                None => Outcome::Foreign,
-                Some(Ok(stats)) => Outcome::Saved(pause.record(volume, group, stats)),
-                Some(Err(error)) => Outcome::Failed(excerpt(&format!("{error:#}"))),
-            };
-            write_line(out, &outcome)?;
-        }
+impl<'a> Sections<'a> {
+    fn new(
+        host: &Host,
+        plan: &Plan,
+        directory: &'a Path,
+        out: &'a mut dyn Write,
+        file: &'a File,
+    ) -> Result<Self> {
+        let reserve = Reserve::of(host)?;
+        let shares = Shares::new(reserve.spare(file)?, plan.volumes());
+        let overdrawn = BTreeMap::new();
+        Ok(Self { host: host.clone(), directory, out, file, reserve, shares, overdrawn, received: None })
     }
-    write_line(out, &None::<Volume>)
-}
 
-/// The volumes as they are now, since one may have moved while earlier groups were copied.
-async fn current(client: &Client, group: &[Volume]) -> Vec<Volume> {
-    let mut volumes = Vec::new();
-    for listed in group {
-        let found = objects::volume(client, listed.name()).await.ok().flatten();
-        volumes.push(found.filter(|found| found.claim() == listed.claim()).unwrap_or_else(|| listed.clone()));
-    }
-    volumes
-}
+    /// Keeps one namespace from taking the space that the others need for their next copies. Blocks.
+    fn leave_room_for_successors(&mut self, transfers: &Transfers, plan: &Plan, keep: usize) -> Result<()> {
+        let held = Holdings::scan(&self.host)?.archives.into_iter();
+        let mut archives =
+            BTreeMap::from_iter(held.filter_map(|(file, index)| Some((Name::parse(&file)?, index))));
+        archives.retain(|name, _| name.reason.starts_with(SCHEDULED));
 
-/// The outer error is this host's, and the inner one the node's.
-type Fetched = Result<Result<Stats>>;
+        let spare = self.reserve.spare(self.file)?;
+        let used = archives.values().map(|index| index.bytes).sum();
+        self.shares = Shares::new(scheduled_limit(spare, used, keep), plan.volumes());
 
-/// Limits the time that all volumes of a node take together.
-struct TimeBudget {
-    limit: Duration,
-    spent: BTreeMap<String, Duration>,
-}
-
-impl TimeBudget {
-    /// Calls `fetch` with the time that `node` has left: half of it unless this is its last volume, so that one slow
-    /// volume does not exclude the others.
-    fn spend(
-        &mut self,
-        node: &str,
-        is_last: bool,
-        now: impl Fn() -> Instant,
-        fetch: impl FnOnce(Duration) -> Fetched,
-    ) -> Fetched {
-        let (spent, start) = (self.spent.entry(node.to_owned()).or_default(), now());
-        let share = self.limit.saturating_sub(*spent) / if is_last { 1 } else { 2 };
-        if !share.is_zero() {
-            let (fetched, elapsed) = (fetch(share)?, now() - start);
-            *spent += elapsed;
-            if fetched.is_ok() || elapsed < share {
-                return Ok(fetched);
-            }
-        }
-        Ok(Err(anyhow!("it took more than {share:.0?}, its share of backup.nodeTimeout on {node}")))
+        // No last copy is deleted, so only the lack of new ones keeps a namespace from pinning ever more archives.
+        let retention = transfers.runtime.block_on(Retention::read(&transfers.client, keep))?;
+        self.overdrawn = retention.overdrawn(&archives);
+        self.overdrawn.retain(|_, bytes| *bytes > spare / 2);
+        Ok(())
     }
 }
 
-fn fetch(mut connection: Connection, out: &mut dyn Write, file: &File, reserve: &Reserve) -> Fetched {
-    let (mut data, mut buffer) = (ChunkReader::new(&mut connection), Vec::with_capacity(CHUNK_BYTES));
-    // Half of the space stays for the other volumes.
-    let (budget, start) = (reserve.spare_and_reserve(file)?.0 / 2, file.metadata()?.len());
-    loop {
-        if u128::from(file.metadata()?.len().saturating_sub(start)) > budget {
-            return Ok(Err(anyhow!(
-                "it needs more than {} MiB, half of what the backup directory has above its reserve",
-                budget >> 20
-            )));
+impl Sink for Sections<'_> {
+    fn receive(&mut self, volume: &Volume, tree: &mut dyn Read) -> Result<Fetched> {
+        if let Some(bytes) = self.overdrawn.get(owner(volume)) {
+            let error = anyhow!(
+                "{} of expired archives stay for the last copies of its namespace's claims that are no longer saved: \
+                 delete those claims, or those archives",
+                space::display(*bytes)
+            );
+            return Ok(Err(Unsaved { cause: Cause::Share, error }));
         }
-        buffer.clear();
-        match data.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut buffer) {
-            Ok(0) => return Ok(response(&mut connection)),
-            Ok(_) => reserve.ensure(file, buffer.len() as u64, 0).and_then(|()| out.write_all(&buffer))?,
-            Err(error) => return Ok(Err(error.into())),
-        }
+
+        // For a moment, the copy is both in the spool and in the archive.
+        let limit = self.shares.available(volume).min(self.reserve.spare(self.file)? / 2);
+        let filled =
+            Spool::fill(self.directory, &self.host.cluster.config.backup, &self.reserve, limit, tree);
+        Ok(filled.context("cannot write a temporary file")?.map(|(spool, stats)| {
+            self.received = Some(spool);
+            stats
+        }))
     }
+
+    fn record(&mut self, volume: &Volume, outcome: Outcome, progress: &dyn Fn()) -> Result<()> {
+        write_line(self.out, volume)?;
+
+        let mut chunks = ChunkWriter(self.out);
+        if let (Some(spool), Outcome::Saved(_)) = (self.received.take(), &outcome) {
+            spool.drain(|data| {
+                progress();
+                self.shares.spend(data.len() as u64);
+                self.reserve.ensure(self.file, data.len() as u64, 0)?;
+                chunks.write_all(data)
+            })?;
+        }
+        chunks.finish()?;
+        write_line(self.out, &outcome)
+    }
+}
+
+/// How large a scheduled archive may be, so that `keep` of that size leave room for one more. The earlier ones have `used`
+/// bytes.
+fn scheduled_limit(spare: u64, used: u64, keep: usize) -> u64 {
+    spare.min(spare.saturating_add(used) / (keep as u64).saturating_add(1))
 }
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
+    use super::super::consistency::SavedCopy;
+    use super::super::plan::tests::volume;
+    use super::super::read_sections;
     use super::*;
+    use crate::config::Component;
+    use crate::volumes::transfer::tree;
 
     #[test]
-    fn a_slow_volume_leaves_time_for_the_others() {
-        let mut budget = TimeBudget { limit: Duration::from_secs(60), spent: BTreeMap::new() };
-        let (clock, needed, mut limits) =
-            (std::cell::Cell::new(Instant::now()), Duration::from_secs(40), Vec::new());
-        let errors = [("w1", false), ("w1", false), ("w1", true), ("w2", true)].map(|(node, is_last)| {
-            let fetch = |limit: Duration| {
-                limits.push(limit.as_secs());
-                clock.set(clock.get() + limit.min(needed));
-                Ok(if limit < needed { Err(anyhow!("timed out")) } else { Ok(Stats::default()) })
-            };
-            let fetched = budget.spend(node, is_last, || clock.get(), fetch).unwrap();
-            fetched.err().map(|error| error.to_string().contains("backup.nodeTimeout"))
+    fn a_copy_that_is_too_large_unreadable_or_disowned_takes_no_space() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.cluster.config.extra_flags.insert(Component::Kubelet, vec!["--eviction-hard=".to_owned()]);
+        host.cluster.config.backup.recipients = vec![age::pq::Identity::generate().to_public().to_string()];
+        let [small, large] = [1000, 50_000].map(|bytes| {
+            let source = tempfile::tempdir().unwrap();
+            std::fs::write(source.path().join("f"), Vec::from_iter((0..bytes).map(|_| rand::random::<u8>())))
+                .unwrap();
+            let mut data = Vec::new();
+            tree::pack(source.path(), Timestamp::MAX, &mut data).unwrap();
+            data
         });
-        assert_eq!((errors, limits), ([Some(true), Some(true), Some(true), None], vec![30, 15, 15, 60]));
+        let plan = Plan { groups: vec![vec![volume("a")], vec![volume("b")]] };
+        let file = tempfile::tempfile_in(root.path()).unwrap();
+        let mut out = Vec::new();
+        let mut sink = Sections::new(&host, &plan, root.path(), &mut out, &file).unwrap();
+        sink.shares = Shares::new(80_000, plan.volumes());
+
+        for (namespace, data, is_confirmed, expected) in [
+            ("a", &large[..], true, Some(Cause::Share)),
+            ("a", &small[..900], true, Some(Cause::Node)),
+            ("a", &small[..], false, None),
+            ("b", &large[..], true, None),
+        ] {
+            let volume = volume(namespace);
+            let fetched = sink.receive(&volume, &mut &data[..]).unwrap();
+            assert_eq!(fetched.as_ref().err().map(|unsaved| unsaved.cause), expected);
+
+            let outcome = match fetched {
+                Ok(stats) if is_confirmed => Outcome::Saved(SavedCopy { stats, ..SavedCopy::default() }),
+                _ => Outcome::Failed(String::new()),
+            };
+            sink.record(&volume, outcome, &|| {}).unwrap();
+        }
+
+        write_line(&mut out, &None::<Volume>).unwrap();
+        let mut sections = Vec::new();
+        read_sections(&mut &out[..], &mut |_, data| {
+            let mut bytes = Vec::new();
+            data.read_to_end(&mut bytes).unwrap();
+            sections.push(bytes);
+        })
+        .unwrap();
+        assert!(sections == [vec![], vec![], vec![], large]);
+        assert_eq!(root.path().read_dir().unwrap().count(), 0);
+    }
+
+    #[test]
+    fn archives_of_the_largest_size_leave_the_next_one_as_much() {
+        let mut held = std::collections::VecDeque::new();
+        for _ in 0..10 {
+            let used = held.iter().sum();
+            held.push_front(scheduled_limit(400 - used, used, 3));
+            held.truncate(3);
+            assert_eq!(held[0], 100);
+        }
     }
 }

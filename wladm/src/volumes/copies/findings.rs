@@ -1,6 +1,9 @@
 //! What `wladm status` says about the volumes' copies. These are warnings: a tenant can cause most of them.
 
+use jiff::Timestamp;
+
 use super::directory::{Directory, Located};
+use crate::backups::catalog::VOLUMES;
 use crate::cluster::record::ClusterRecord;
 use crate::health::Failure;
 use crate::health::backups::Series;
@@ -8,14 +11,20 @@ use crate::terminal::excerpt;
 use crate::volumes::model::{self, Volume};
 
 impl Directory {
-    /// One warning for all volumes without a recoverable copy, one for those whose newest may be inconsistent, and one
-    /// for each control plane that cannot mirror.
+    /// One warning for all volumes that the last backup left out, one for those without a recoverable copy, one for those
+    /// whose newest may be inconsistent, and one for each control plane that cannot mirror.
     pub(crate) fn warnings(&self, cluster: &ClusterRecord, volumes: &[Volume]) -> Vec<Failure> {
+        let mut skipped = Vec::new();
         let mut unsaved = Vec::new();
         let mut doubtful = Vec::new();
         let mut fallbacks = Vec::new();
         for volume in volumes.iter().filter(|volume| volume.node().is_some() && !volume.is_being_reclaimed())
         {
+            if self.has_skipped(volume) {
+                skipped.push(volume);
+                continue;
+            }
+
             let mut copies = self.recoverable(volume);
             copies.retain(|located| !located.is_given_up);
             let Some(newest) = copies.iter().max_by_key(|located| located.archive.created) else {
@@ -30,6 +39,13 @@ impl Directory {
         }
 
         let mut warnings = Vec::from_iter((!unsaved.is_empty()).then(|| no_copy(cluster, &unsaved)));
+        if !skipped.is_empty() {
+            warnings.push(Failure::new(
+                "VolumeBackupSkipped",
+                format!("the newest backup lacks {}", model::names(skipped)),
+                "read the reason in the claim's Events, or with `wladm backup verify`",
+            ));
+        }
         if let Some((first, why)) = doubtful.first() {
             let names = model::names(doubtful.iter().map(|(volume, _)| *volume));
             let example = if doubtful.len() > 1 { format!("{}: ", first.label()) } else { String::new() };
@@ -48,6 +64,19 @@ impl Directory {
             ));
         }
         warnings
+    }
+
+    /// Whether the newest backup has left the volume out for a reason of its own. Other reasons fail the backup.
+    fn has_skipped(&self, volume: &Volume) -> bool {
+        let mut archives = self.archives.iter().rev();
+        let Some((name, stored)) = archives.find(|(name, _)| name.created <= self.now) else { return false };
+
+        // The PersistentVolume's time is rounded down to a second.
+        let created = volume.0["metadata"]["creationTimestamp"].as_str();
+        let created = created.and_then(|text| text.parse::<Timestamp>().ok());
+        created.is_some_and(|created| created.as_second() < name.created.as_second())
+            && name.reason.ends_with(VOLUMES)
+            && !stored.positions.contains_key(volume.name())
     }
 
     /// Names the oldest archive that retention keeps as the last consistent copy of a volume.

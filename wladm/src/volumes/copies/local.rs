@@ -15,7 +15,7 @@ use crate::backups::catalog::{self, Name};
 use crate::backups::encryption::Identities;
 use crate::files;
 use crate::node::host::Host;
-use crate::volumes::backup::entries;
+use crate::volumes::backup::verified_entries;
 
 /// Hosts may share the backup directory, so each has its own subdirectory for the archives that it fetches.
 const MIRROR_PREFIX: &str = "mirror-";
@@ -70,7 +70,8 @@ pub(crate) fn add_indexes(host: &Host, tried: &mut BTreeSet<PathBuf>) -> Result<
         }
 
         let archive = Archive::open(&path, Identities::default());
-        if let Err(error) = archive.and_then(|archive| Index::of(&archive, &entries(&archive)?)?.write(&path))
+        if let Err(error) =
+            archive.and_then(|archive| Index::of(&archive, &verified_entries(&archive)?)?.write(&path))
         {
             warn!("cannot index an archive: {error:#}");
         }

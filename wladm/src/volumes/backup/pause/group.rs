@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Key, Object};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{self as core, Pod};
 
 use crate::volumes::model::Volume;
 
@@ -37,15 +37,17 @@ pub(super) fn uses(pod: &Pod, volume: &Volume) -> bool {
     volume.claim().is_some_and(|own| claims(pod).any(|claim| claim == own))
 }
 
-/// The pod's claims, with those of its ephemeral volumes.
+/// The claim behind one of the pod's volumes, which may be ephemeral.
+pub(super) fn claim(pod: &Pod, source: &core::Volume) -> Option<Key> {
+    let name = match &source.persistent_volume_claim {
+        Some(claim) => claim.claim_name.clone(),
+        None => source.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name(), source.name))?,
+    };
+    Some(Key::new(pod.namespace(), name))
+}
+
 fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|source| {
-        let name = match &source.persistent_volume_claim {
-            Some(claim) => claim.claim_name.clone(),
-            None => source.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name(), source.name))?,
-        };
-        Some(Key::new(pod.namespace(), name))
-    })
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|source| claim(pod, source))
 }
 
 #[cfg(test)]

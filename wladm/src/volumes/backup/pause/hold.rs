@@ -1,13 +1,16 @@
 //! The connection that keeps pods between their pre and post hooks, while other connections carry their volumes.
 //!
-//! Whichever end is working sends heartbeats. They show that it is alive, and extend no deadline. However the connection ends, the agent runs the post hooks.
+//! Whichever end is working sends heartbeats. They show that it is alive, and extend no deadline. The control plane
+//! closes the connection if its copy stalls. However the connection ends, the agent runs the post hooks.
 
 use std::io::Write;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +28,8 @@ use crate::volumes::transfer::{Connection, MAX_TRANSFER_TIME, Request, Transfers
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long pods stay paused for a control plane that has lost power.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long pods stay paused for a copy that makes no progress, because a disk hangs at either end.
+const MAX_STALL: Duration = Duration::from_mins(2);
 
 /// What the control plane asks of the agent.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -58,6 +63,7 @@ enum Message {
 pub(super) struct Hold {
     /// The instant from which a change of any of the volumes counts.
     pub since: Timestamp,
+    has_progressed: Arc<AtomicBool>,
     stop_heartbeats: Sender<()>,
     heartbeats: JoinHandle<Result<Connection>>,
 }
@@ -117,14 +123,19 @@ impl Hold {
 
         begin_phase(&mut connection, limits.copy);
         let (stop_heartbeats, stopped) = channel();
+        let has_progressed = Arc::new(AtomicBool::new(false));
+        let progress = has_progressed.clone();
         let heartbeats = std::thread::Builder::new().spawn(move || {
-            while stopped.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                send(&mut connection, &Message::Heartbeat)?;
-            }
+            let beat = || send(&mut connection, &Message::Heartbeat);
+            beat_while_progressing(&stopped, &progress, HEARTBEAT_INTERVAL, beat)?;
             begin_phase(&mut connection, limits.post);
             Ok(connection)
         })?;
-        Ok((Self { since, stop_heartbeats, heartbeats }, problems))
+        Ok((Self { since, has_progressed, stop_heartbeats, heartbeats }, problems))
+    }
+
+    pub(super) fn progress(&self) {
+        self.has_progressed.store(true, Ordering::Relaxed);
     }
 
     /// Waits for the post hooks, and returns their failures. Fails if they may have run before this call. Blocks.
@@ -170,6 +181,22 @@ pub(crate) fn serve(connection: &mut Connection, host: &Host, request: HoldReque
     send(connection, &Message::Released { problems })
 }
 
+/// Calls `beat` at each `interval` until `stopped` is disconnected. Fails after [`MAX_STALL`] without progress.
+fn beat_while_progressing(
+    stopped: &Receiver<()>,
+    has_progressed: &AtomicBool,
+    interval: Duration,
+    mut beat: impl FnMut() -> Result<()>,
+) -> Result<()> {
+    let mut idle_beats = 0;
+    while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        idle_beats = if has_progressed.swap(false, Ordering::Relaxed) { 0 } else { idle_beats + 1 };
+        ensure!(HEARTBEAT_INTERVAL * idle_beats <= MAX_STALL, "the copy made no progress for {MAX_STALL:?}");
+        beat()?;
+    }
+    Ok(())
+}
+
 /// Runs `work` to its end, even if the connection fails: a post hook must not overtake its pre hook.
 fn with_heartbeats<T>(connection: &mut Connection, work: impl Future<Output = T>) -> Result<T> {
     let heartbeats = async {
@@ -204,4 +231,24 @@ fn receive(connection: &mut Connection) -> Result<Message> {
 
 fn begin_phase(connection: &mut Connection, limit: Duration) {
     connection.get_mut().set_limits(Pace::idle(HEARTBEAT_TIMEOUT), limit);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeats_end_two_minutes_after_the_last_progress() {
+        let (_running, stopped) = channel();
+        let has_progressed = AtomicBool::new(true);
+        let mut beats = 0;
+
+        let result = beat_while_progressing(&stopped, &has_progressed, Duration::ZERO, || {
+            beats += 1;
+            has_progressed.store(beats < 1000, Ordering::Relaxed);
+            Ok(())
+        });
+        assert!(result.unwrap_err().to_string().contains("no progress"));
+        assert_eq!(beats, 1000 + 60);
+    }
 }

@@ -1,6 +1,7 @@
 //! Keeps pods from writing while a backup copies their volumes: by their [`hooks`], or by stopping them. Nothing here
 //! fails a backup. A [`Problem`] marks the copies, and becomes an Event of their claims.
 
+mod freeze;
 mod group;
 pub(crate) mod hold;
 mod hooks;
@@ -14,18 +15,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, ListOptions, Target, WriteOptions};
+use client::{Client, ListOptions};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tracing::warn;
 
 use self::hold::{Hold, HoldRequest};
 use self::hooks::PodHooks;
 use self::time_shares::TimeShares;
 use super::consistency::{Method, SavedCopy};
-use super::stop;
+use super::{events, stop};
 use crate::cluster::eviction;
 use crate::config::BackupConfig;
 use crate::terminal::excerpt;
@@ -152,9 +152,7 @@ impl Pauser {
             pause.warnings.push(format!("{error:#}"));
         }
         for volume in group {
-            if let Err(error) = transfers.runtime.block_on(pause.publish(&transfers.client, volume)) {
-                warn!(claim = volume.label(), "cannot record a backup's Event: {error:#}");
-            }
+            transfers.runtime.block_on(pause.publish(&transfers.client, volume));
         }
 
         self.time.spend(namespace, started.elapsed());
@@ -209,7 +207,12 @@ impl Pauser {
         for pod in pods.iter().filter(|pod| eviction::phase(pod) == "Running") {
             match PodHooks::of(pod, &mut pause.warnings) {
                 Ok(None) => {}
-                Ok(Some(hooks)) => {
+                Ok(Some(mut hooks)) => {
+                    pause.warnings.extend(freeze::skip(&mut hooks, pod, site.group));
+                    if hooks.pre.is_none() && hooks.post.is_none() {
+                        continue;
+                    }
+
                     request.pods.push(hooks);
                     hooked.extend(
                         site.group.iter().filter(|volume| group::uses(pod, volume)).map(Volume::name),
@@ -267,30 +270,21 @@ impl Pause {
         }
     }
 
-    /// Records Events on the volume's claim, since its owner may not be able to run wladm.
-    async fn publish(&self, client: &Client, volume: &Volume) -> Result<()> {
+    /// Notes that the copy advances. Without such calls, the post hooks run early.
+    pub(super) fn progress(&self) {
+        self.hold.iter().for_each(Hold::progress);
+    }
+
+    async fn publish(&self, client: &Client, volume: &Volume) {
         let problems = self
             .problems
             .iter()
             .map(|Problem { reason, stderr }| ("BackupMayBeInconsistent", format!("{reason}. {stderr}")));
         let warnings = self.warnings.iter().map(|warning| ("BackupWarning", warning.clone()));
-        let claim = &volume.0["spec"]["claimRef"];
-        let target = Target::of::<Event>().in_namespace(&namespace(volume).unwrap_or_default());
 
         for (reason, message) in problems.chain(warnings).take(MAX_EVENTS) {
-            let now = format!("{:.0}", Timestamp::now());
-            let event = json!({
-                "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": "backup."},
-                "involvedObject": {
-                    "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-                    "namespace": claim["namespace"], "name": claim["name"], "uid": claim["uid"],
-                },
-                "type": "Warning", "reason": reason, "message": excerpt(message.trim_end()),
-                "source": {"component": "wladm"}, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
-            });
-            client.create(&target, event.to_string().into(), &WriteOptions::default()).await?;
+            events::warn(client, volume, reason, &message).await;
         }
-        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use super::Problem;
+use super::freeze::Thawing;
 use super::hooks::{Hook, PodHooks};
 use crate::files;
 use crate::format::Format;
@@ -84,9 +85,9 @@ pub(crate) async fn run_pending(current: HostWatch) -> Result<()> {
     }
 }
 
-impl Runner<Host> {
+impl Runner<Thawing<Host>> {
     pub(super) fn of(host: &Host) -> Self {
-        Self { runtime: host.clone(), directory: host.path(ETC).join(DIRECTORY) }
+        Self { runtime: Thawing::of(host), directory: host.path(ETC).join(DIRECTORY) }
     }
 }
 

@@ -5,8 +5,10 @@
 
 mod digest;
 mod pack;
+mod reader;
 mod unpack;
 mod untar;
+mod walk;
 mod xattr;
 
 use std::fs::File;
@@ -17,10 +19,14 @@ use k8s_openapi::ByteString;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use digest::Digest;
-pub(crate) use pack::{TIMESTAMP_LAG, pack};
+pub(crate) use pack::pack;
+pub(crate) use reader::verify;
 pub(crate) use unpack::unpack;
 pub(crate) use untar::untar;
+pub(crate) use walk::TIMESTAMP_LAG;
 
+/// In an agent's error, this says that the volume's own files are the cause, and not its node.
+pub(crate) const UNSUPPORTED: &str = "its files exceed a limit of backups";
 const MAX_DEPTH: usize = 256;
 /// The block size of sized volumes, and of most disks.
 pub(crate) const BLOCK_BYTES: u64 = 4096;

@@ -2,58 +2,50 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
-use flate2::read::GzDecoder;
+use anyhow::{Context, Result, bail};
 use k8s_openapi::ByteString;
 use nix::fcntl::AT_FDCWD;
-use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
+use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
-use super::super::wire::{CHUNK_BYTES, read_line};
-use super::{Inode, MAX_DEPTH, Record, pinned, xattr};
+use super::reader::Reader;
+use super::{Inode, Record, pinned, xattr};
 use crate::backups::space;
 
 /// Creates the tree in `staging`, an empty directory that only this process uses, and returns its root. The caller
 /// moves that away and removes `staging`, which also has a link to each inode with several names.
 pub(crate) fn unpack(input: &mut dyn Read, staging: &Path) -> Result<PathBuf> {
-    let (mut input, root) = (BufReader::new(GzDecoder::new(input)), staging.join("root"));
-    match read_line(&mut input)? {
-        Record::Inode(inode) if inode.mode & S_IFMT == S_IFDIR => {
-            Unpacker { input: &mut input, staging, disk: File::open(staging)? }.inode(&root, &inode, 0)?
-        }
-        _ => bail!("the data does not begin with a directory"),
-    }
-    // This also checks gzip's CRC.
-    ensure!(input.fill_buf()?.is_empty(), "data follows the tree");
+    let root = staging.join("root");
+    let mut unpacker = Unpacker { input: Reader::new(input), staging, disk: File::open(staging)? };
+    let Record::Inode(inode) = unpacker.input.record()? else { unreachable!("the reader rejects this") };
+
+    unpacker.inode(&root, &inode)?;
+    unpacker.input.finish()?;
     Ok(root)
 }
 
 struct Unpacker<'a> {
-    input: &'a mut dyn BufRead,
+    input: Reader<'a>,
     staging: &'a Path,
     disk: File,
 }
 
 impl Unpacker<'_> {
-    fn inode(&mut self, path: &Path, inode: &Inode, depth: usize) -> Result<()> {
-        ensure!(depth <= MAX_DEPTH, "the tree is more than {MAX_DEPTH} levels deep");
+    fn inode(&mut self, path: &Path, inode: &Inode) -> Result<()> {
         let kind = inode.mode & S_IFMT;
         let file = match kind {
             S_IFDIR => Some(fs::create_dir(path).and_then(|()| File::open(path))?),
             S_IFREG => Some(File::create_new(path)?),
             S_IFLNK => symlink(OsStr::from_bytes(&inode.target.0), path).map(|()| None)?,
-            S_IFIFO | S_IFCHR | S_IFBLK => {
-                mknod(path, SFlag::from_bits_truncate(kind), Mode::empty(), inode.device).map(|()| None)?
-            }
-            _ => bail!("a file has the unknown type {kind:o}"),
+            _ => mknod(path, SFlag::from_bits_truncate(kind), Mode::empty(), inode.device).map(|()| None)?,
         };
-        self.contents(kind, file.as_ref(), depth)?;
+        self.contents(kind, file.as_ref())?;
         if let Some(link) = inode.link {
             fs::hard_link(path, self.staging.join(link.to_string()))?;
         }
@@ -71,21 +63,19 @@ impl Unpacker<'_> {
         Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
     }
 
-    fn contents(&mut self, kind: u32, file: Option<&File>, depth: usize) -> Result<()> {
+    fn contents(&mut self, kind: u32, file: Option<&File>) -> Result<()> {
         loop {
             space::ensure_reserve(&self.disk)?;
-            match (read_line(self.input)?, kind, file) {
+            match (self.input.record()?, kind, file) {
                 (Record::Inode(inode), S_IFDIR, Some(directory)) => {
-                    self.inode(&vacant(directory, &inode.name)?, &inode, depth + 1)?
+                    self.inode(&vacant(directory, &inode.name)?, &inode)?
                 }
                 (Record::HardLink { name, link }, S_IFDIR, Some(directory)) => {
                     fs::hard_link(self.staging.join(link.to_string()), vacant(directory, &name)?)?
                 }
-                (Record::Extent { offset, length }, S_IFREG, Some(mut file))
-                    if length <= CHUNK_BYTES as u64 =>
-                {
+                (Record::Extent { offset, .. }, S_IFREG, Some(mut file)) => {
                     file.seek(SeekFrom::Start(offset))?;
-                    io::copy(&mut self.input.take(length), &mut file)?;
+                    io::copy(&mut self.input, &mut file)?;
                 }
                 (Record::End { size }, S_IFREG, Some(file)) => return Ok(file.set_len(size)?),
                 (Record::End { .. }, ..) => return Ok(()),
@@ -97,8 +87,6 @@ impl Unpacker<'_> {
 
 /// The path for a new entry. A directory that changed while it was read may list a name twice, and the later one wins.
 fn vacant(directory: &File, ByteString(name): &ByteString) -> Result<PathBuf> {
-    let is_valid = !matches!(&name[..], b"" | b"." | b"..") && !name.contains(&b'/');
-    ensure!(is_valid, "\"{}\" is not a file name", name.escape_ascii());
     let path = pinned(directory).join(OsStr::from_bytes(name));
     if path.symlink_metadata().is_ok() {
         process::remove_tree(&path)?;

@@ -3,9 +3,12 @@
 use std::fs::File;
 use std::io;
 
+use anyhow::{Result, ensure};
 use k8s_openapi::ByteString;
 use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr};
 use rustix::io::Errno;
+
+use super::UNSUPPORTED;
 
 /// The kernel's limit on a value, and on the list of names.
 const MAX_BYTES: usize = 64 << 10;
@@ -15,7 +18,7 @@ const MAX_TOTAL_BYTES: usize = 1 << 20;
 const SELINUX: &[u8] = b"security.selinux";
 
 /// The names and values of a file's attributes, without its SELinux label.
-pub(super) fn read_all(file: &File) -> io::Result<Vec<(ByteString, ByteString)>> {
+pub(super) fn read_all(file: &File) -> Result<Vec<(ByteString, ByteString)>> {
     let mut buffer = vec![0u8; MAX_BYTES];
     let names = match flistxattr(file, &mut buffer[..]) {
         Err(Errno::OPNOTSUPP) => Vec::new(),
@@ -30,9 +33,10 @@ pub(super) fn read_all(file: &File) -> io::Result<Vec<(ByteString, ByteString)>>
             length => &buffer[..length?],
         };
         total += value.len();
-        if total > MAX_TOTAL_BYTES {
-            return Err(io::Error::other(format!("its extended attributes exceed {MAX_TOTAL_BYTES} bytes")));
-        }
+        ensure!(
+            total <= MAX_TOTAL_BYTES,
+            "{UNSUPPORTED}: one has over {MAX_TOTAL_BYTES} bytes of extended attributes"
+        );
         all.push((ByteString(name.to_vec()), ByteString(value.to_vec())));
     }
     Ok(all)

@@ -1,0 +1,147 @@
+//! Reads a tree that a pod may be changing. Each inode is opened with `O_PATH | O_NOFOLLOW` before it is examined, so
+//! the pod cannot swap in a link to the host's files, or a FIFO that blocks.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::ByteString;
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, readlinkat};
+use nix::libc;
+use nix::sys::stat::Mode;
+
+use super::{Inode, MAX_DEPTH, Record, UNSUPPORTED, pinned, xattr};
+
+const MAX_HARD_LINKED_FILES: u32 = 1_000_000;
+/// File timestamps come from a clock that lags by up to one timer tick.
+pub(crate) const TIMESTAMP_LAG: SignedDuration = SignedDuration::from_millis(10);
+
+/// Takes a tree in the order of its stream.
+pub(super) trait Visitor {
+    fn record(&mut self, record: &Record) -> Result<()>;
+
+    /// Takes the data of the regular file whose [`Record::Inode`] came last, and returns the size of its copy.
+    fn contents(&mut self, file: &File, metadata: &Metadata) -> Result<u64>;
+}
+
+/// Visits the tree at `root`, and returns how many files were modified after `start`. Sockets are left out.
+pub(super) fn walk(root: &Path, start: Timestamp, visitor: &mut dyn Visitor) -> Result<u64> {
+    let handle = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(root);
+    let handle = handle.with_context(|| format!("cannot read {}", root.display()))?;
+    let start = start - TIMESTAMP_LAG;
+    let mut walk = Walk {
+        visitor,
+        start: (start.as_second(), start.subsec_nanosecond().into()),
+        device: handle.metadata()?.dev(),
+        path: root.to_owned(),
+        links: HashMap::new(),
+        hasher: RandomState::new(),
+        changed: 0,
+    };
+
+    // The path comes last, as it may be so long that the message is cut off.
+    let walked = walk.inode(&handle, OsStr::new(""), 0);
+    walked.map_err(|error| anyhow!("{error:#}, at {}", walk.path.display()))?;
+    Ok(walk.changed)
+}
+
+struct Walk<'a> {
+    visitor: &'a mut dyn Visitor,
+    start: (i64, i64),
+    device: u64,
+    /// The current file, for errors.
+    path: PathBuf,
+    /// By inode number and a hash of the birth time, as a deleted file's number is reused. The narrow types keep a
+    /// million entries within 40 MiB.
+    links: HashMap<([u8; 8], u32), u32>,
+    hasher: RandomState,
+    changed: u64,
+}
+
+impl Walk<'_> {
+    fn inode(&mut self, handle: &File, name: &OsStr, depth: usize) -> Result<()> {
+        let metadata = handle.metadata()?;
+        ensure!(depth <= MAX_DEPTH, "{UNSUPPORTED}: they are more than {MAX_DEPTH} levels deep");
+        ensure!(
+            !metadata.is_dir() || metadata.dev() == self.device,
+            "{UNSUPPORTED}: another filesystem is mounted among them"
+        );
+        if metadata.file_type().is_socket() {
+            return Ok(());
+        }
+
+        let mut inode = describe(ByteString(name.as_bytes().to_vec()), &metadata);
+        if metadata.nlink() > 1 && !metadata.is_dir() {
+            let next = self.links.len() as u32;
+            ensure!(
+                next < MAX_HARD_LINKED_FILES,
+                "{UNSUPPORTED}: more than {MAX_HARD_LINKED_FILES} have hard links"
+            );
+            let birth = self.hasher.hash_one(metadata.created().ok()) as u32;
+            let link = *self.links.entry((metadata.ino().to_ne_bytes(), birth)).or_insert(next);
+            if link != next {
+                return self.visitor.record(&Record::HardLink { name: inode.name, link: link as usize });
+            }
+            inode.link = Some(link as usize);
+        }
+
+        let file =
+            (metadata.is_dir() || metadata.is_file()).then(|| File::open(pinned(handle))).transpose()?;
+        if let Some(file) = &file {
+            inode.xattrs = xattr::read_all(file)?;
+        } else if metadata.is_symlink() {
+            inode.target = ByteString(readlinkat(handle, "")?.into_vec());
+        }
+        self.visitor.record(&Record::Inode(inode))?;
+        let size = match file {
+            Some(file) if metadata.is_file() => self.visitor.contents(&file, &metadata)?,
+            Some(directory) => self.entries(&directory, depth).map(|()| 0)?,
+            None => 0,
+        };
+
+        let after = handle.metadata()?;
+        self.changed += u64::from((after.ctime(), after.ctime_nsec()) >= self.start);
+        self.visitor.record(&Record::End { size })
+    }
+
+    fn entries(&mut self, directory: &File, depth: usize) -> Result<()> {
+        for entry in fs::read_dir(pinned(directory))? {
+            let name = match entry {
+                Err(error) if error.kind() == ErrorKind::NotFound => break,
+                entry => entry?.file_name(),
+            };
+            self.path.push(&name);
+            match openat(
+                directory,
+                &*name,
+                OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
+                Mode::empty(),
+            ) {
+                Err(Errno::ENOENT) => self.changed += 1,
+                handle => self.inode(&handle?.into(), &name, depth + 1)?,
+            }
+            self.path.pop();
+        }
+        Ok(())
+    }
+}
+
+fn describe(name: ByteString, metadata: &Metadata) -> Inode {
+    Inode {
+        name,
+        mode: metadata.mode(),
+        uid: metadata.uid(),
+        gid: metadata.gid(),
+        mtime: (metadata.mtime(), metadata.mtime_nsec()),
+        device: metadata.rdev(),
+        ..Inode::default()
+    }
+}
