@@ -19,6 +19,7 @@ use crate::suggestion::adapt;
 use crate::text::age;
 use crate::volumes::backup::stranded;
 use crate::volumes::copies::Directory;
+use crate::volumes::cordons;
 use crate::volumes::inventory::{self, Inventory};
 use crate::volumes::location::{Finding, Impact, RESPONSE_TIMEOUT, Survey, Verdict, shared};
 use crate::volumes::moves::mover::Mover;
@@ -148,6 +149,7 @@ async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Directory, Vec
     let mut findings = survey.findings();
     findings.extend(shared::findings(client, &survey).await?);
     findings.extend(stranded::findings(client, &survey.volumes).await?);
+    findings.extend(cordons::findings(client, &survey.volumes).await?);
 
     let mut copies = Directory::read(host, client).await?;
     let notice = |failure| Finding { impact: Impact::Notice, nodes: Vec::new(), failure };

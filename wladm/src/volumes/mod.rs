@@ -4,6 +4,7 @@
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod copies;
+pub(crate) mod cordons;
 pub(crate) mod history;
 pub(crate) mod import;
 pub(crate) mod inventory;

@@ -113,6 +113,7 @@ impl Admin<'_> {
         let intact = deployed.iter().filter(|database| !self.destroyed.contains(database));
         let mut stalled = Vec::from_iter(intact.copied().map(Target::Volume).chain([Target::Api]));
         stalled.retain(|target| !self.writers.has_written_since(*target, last_repair));
+        stalled.retain(|target| !self.is_explained(*target, &problems));
         if passes && !stalled.is_empty() {
             return Ok(Round::Waiting(format!("status passes, but nothing can be written to {stalled:?}")));
         }
@@ -143,6 +144,13 @@ impl Admin<'_> {
         let missing = Vec::from_iter(self.databases.iter().filter(|database| !deployed.contains(database)));
         missing.iter().try_for_each(|database| self.deploy(&database.manifest()))?;
         Ok(if missing.is_empty() { Round::Healthy } else { Round::Repaired })
+    }
+
+    /// Whether a warning names the database, with a remedy that the administrator will follow.
+    fn is_explained(&self, target: Target, problems: &[Problem]) -> bool {
+        let Target::Volume(database) = target else { return false };
+        let mut concerned = problems.iter().filter(|problem| problem.cause.contains(&database.claim()));
+        concerned.any(|problem| self.has_open_problem(std::slice::from_ref(problem)))
     }
 
     /// A stale file can hand the cluster to other control planes.
