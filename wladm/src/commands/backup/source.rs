@@ -17,6 +17,7 @@ use crate::text::Text;
 
 /// Where downloads go unless TMPDIR is set. /tmp is often in memory.
 const DOWNLOAD_DIRECTORY: &str = "/var/tmp";
+const VARIABLES: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 /// Flags for reading an archive.
 #[derive(Args, Debug, Default, PartialEq)]
@@ -126,7 +127,6 @@ impl S3Args {
 
     /// The bucket at `url`. The cluster's credentials are used for its configured endpoint only.
     pub(super) async fn bucket(&self, url: S3Url) -> Result<Bucket> {
-        const VARIABLES: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
         let credentials = s3::environment_credentials()?;
         if let Some(endpoint) = &self.s3_endpoint {
             let config = S3Config {
@@ -135,8 +135,17 @@ impl S3Args {
                 virtual_hosted: self.s3_virtual_hosted,
                 ..S3Config::new(url, endpoint.clone())
             };
+            if let Some(credentials) = credentials {
+                return Bucket::new(&config, credentials, None);
+            }
+
+            // A restore prints a command with its own flags, which the user may run in another shell.
+            let is_configured = |host: &Host| {
+                host.cluster.config.backup.s3.as_ref().is_some_and(|s3| s3.endpoint == *endpoint)
+            };
             let missing = || format!("--s3-endpoint needs credentials: {VARIABLES}");
-            return Bucket::new(&config, credentials.with_context(missing)?, None);
+            let host = Host::open_store_member().ok().filter(is_configured).with_context(missing)?;
+            return with_cluster_credentials(&host, &config).await;
         }
         let unknown = || format!("the server of {url} is unknown: give --s3-endpoint, and {VARIABLES}");
         let host = Host::open_store_member().ok().with_context(unknown)?;
@@ -145,10 +154,12 @@ impl S3Args {
         if let Some(credentials) = credentials {
             return Bucket::new(&config, credentials, host.cluster.config.proxy.as_ref());
         }
-        let client = host
-            .connect()
-            .await
-            .with_context(|| format!("cannot read the S3 credentials, so {VARIABLES}"))?;
-        Bucket::of_cluster(&host, &client, &config).await
+        with_cluster_credentials(&host, &config).await
     }
+}
+
+async fn with_cluster_credentials(host: &Host, config: &S3Config) -> Result<Bucket> {
+    let client =
+        host.connect().await.with_context(|| format!("cannot read the S3 credentials, so {VARIABLES}"))?;
+    Bucket::of_cluster(host, &client, config).await
 }
