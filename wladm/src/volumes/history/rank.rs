@@ -83,7 +83,10 @@ impl History {
                 continue;
             }
 
-            let Some(predecessor) = event.predecessor else { break };
+            let Some(predecessor) = event.predecessor else {
+                // Data from elsewhere descends from no earlier copy. An adopted copy's past is only unknown.
+                return matches!(event.kind, Kind::Recovery | Kind::Restore | Kind::Import);
+            };
             // An archive's name has its time in milliseconds.
             let is_later =
                 predecessor.backup.is_some_and(|backup| created.as_millisecond() > backup.as_millisecond());

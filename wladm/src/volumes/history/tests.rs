@@ -59,7 +59,7 @@ impl Life {
         let target = NODES.into_iter().filter(|node| *node != source).choose(random).unwrap();
         let history = self.history.clone();
 
-        let (node, data, history) = match (random.random_range(0..6), self.backups.choose(random)) {
+        let (node, data, history) = match (random.random_range(0..7), self.backups.choose(random)) {
             (0, _) => (target, self.disks.remove(source).unwrap(), history.moved(source, target)),
             (kind @ (1 | 2), Some(Backup { data, created, .. })) => {
                 let predecessor = Some(Predecessor { generation: data.generation, backup: Some(*created) });
@@ -70,6 +70,11 @@ impl Life {
                 let (node, data) = self.disks.iter().choose(random).unwrap();
                 let predecessor = Some(Predecessor { generation: data.generation, backup: None });
                 (*node, data.clone(), history.then(Kind::Adoption, node, predecessor, &[source]))
+            }
+            (4, _) if random.random_ratio(1, 3) => {
+                let data = Data { writes: vec![-1 - now.as_second()], generation: 0 };
+                let kind = *[Kind::Restore, Kind::Import].choose(random).unwrap();
+                (source, data, history.then(kind, source, None, &[]))
             }
             _ => {
                 let data = self.disks[source].clone();

@@ -6,7 +6,7 @@ use client::{Client, Key, Target};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
-use super::repair::Repairer;
+use super::repair::{Repairer, caught_up};
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::history::Kind;
@@ -68,7 +68,8 @@ impl Adoption {
         let rivals = survey.rivals(name, &self.node);
         let left = Vec::from_iter(volume.node().into_iter().chain(rivals.iter().map(|rival| rival.node)));
         let predecessor = survey.predecessor(&volume, &self.node);
-        let history = survey.history(&volume).then(Kind::Adoption, &self.node, predecessor, &left);
+        let history =
+            caught_up(&survey, &volume, &self.node).then(Kind::Adoption, &self.node, predecessor, &left);
         repairer.point_at(&volume, replica, Some(&self.node), &history).await?;
 
         let notes = Progress::new(timeout);

@@ -319,7 +319,7 @@ impl<'a> Repairer<'a> {
 }
 
 /// The history of a volume whose data is on `node`, which knows of the moves that a restore has rolled back.
-fn caught_up(survey: &Survey, volume: &Volume, node: &str) -> History {
+pub(super) fn caught_up(survey: &Survey, volume: &Volume, node: &str) -> History {
     let history = survey.history(volume);
     match survey.holding(node, volume.name()) {
         Some(holding) => history.caught_up_with_report(&holding.record.history),
