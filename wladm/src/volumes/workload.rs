@@ -37,6 +37,8 @@ pub(super) enum Activity {
 /// What a workload's own namespace says to its pods.
 pub(super) enum Admission {
     Admitted,
+    /// Only a quota rejects a further pod, for this reason.
+    OverQuota(String),
     /// Has the API server's message.
     Rejected(String),
 }
@@ -106,19 +108,19 @@ impl Workload {
 
         let target = Target::of::<Pod>().in_namespace(self.pod.namespace());
         let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
-        match client.create(&target, serde_json::to_vec(&self.pod)?.into(), &options).await {
+        let error = match client.create(&target, serde_json::to_vec(&self.pod)?.into(), &options).await {
             Ok(admitted) => {
                 self.pod = client::decode(&admitted)?;
                 return Ok(Admission::Admitted);
             }
-            Err(error) if is_over_quota(&error) => {}
-            Err(error) if matches!(error.code(), Some(400 | 403 | 422)) => {
-                return Ok(Admission::Rejected(error.to_string()));
-            }
-            Err(error) => {
-                return Err(error).with_context(|| format!("cannot try the template of {}", self.name));
-            }
-        }
+            Err(error) => error,
+        };
+        let Some(reason) = quota_reason(&error) else {
+            return match error.code() {
+                Some(400 | 403 | 422) => Ok(Admission::Rejected(error.to_string())),
+                _ => Err(error).with_context(|| format!("cannot try the template of {}", self.name)),
+            };
+        };
 
         // A full quota rejects the dry run, and is no reason against any node.
         let account =
@@ -131,17 +133,17 @@ impl Workload {
                 .await?
                 .and_then(|account| account.image_pull_secrets);
         }
-        Ok(Admission::Admitted)
+        Ok(Admission::OverQuota(reason.to_owned()))
     }
 }
 
-/// Whether only a quota rejects the dry run. That plugin is the last, so all others have admitted the pod.
-fn is_over_quota(error: &client::Error) -> bool {
-    let client::Error::Api(status) = error else { return false };
+/// The reason, if only a quota rejects the dry run. That plugin is the last, so all others have admitted the pod.
+fn quota_reason(error: &client::Error) -> Option<&str> {
+    let client::Error::Api(status) = error else { return None };
     // Only at the start: other plugins quote the pod's own text.
     let prefix = format!("pods {DRY_RUN_NAME:?} is forbidden: ");
     let reason = status.message.as_deref().and_then(|message| message.strip_prefix(&prefix));
-    reason.is_some_and(|reason| QUOTA_REASONS.iter().any(|start| reason.starts_with(start)))
+    reason.filter(|reason| QUOTA_REASONS.iter().any(|start| reason.starts_with(start)))
 }
 
 /// The UID of the pod's controller.
@@ -278,7 +280,7 @@ mod tests {
             let status =
                 json!({"code": 403, "message": format!("pods {DRY_RUN_NAME:?} is forbidden: {reason}")});
             let error = client::Error::Api(api::decode::from_value(&status).unwrap());
-            assert_eq!(is_over_quota(&error), expected, "{reason}");
+            assert_eq!(quota_reason(&error).is_some(), expected, "{reason}");
         }
     }
 

@@ -13,6 +13,7 @@ mod consistency;
 mod events;
 mod fetch;
 mod plan;
+mod resumption;
 mod save;
 mod spool;
 

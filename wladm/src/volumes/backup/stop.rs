@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::Hold;
-use client::{Client, Key, Object};
+use client::{Client, Key};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::PodStopper;
+use super::resumption::ensure_would_resume;
 use super::stranded::{self, Stranded};
 use crate::cluster;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
-use crate::volumes::inventory::{ensure_predecessors_ready, loses_claim};
 use crate::volumes::journal::{Journal, Phase, Purpose};
 use crate::volumes::model::{self, Volume};
 use crate::volumes::moves::live::pods_to_stop;
 use crate::volumes::moves::mover;
-use crate::volumes::placement::{self, Placeholders};
+use crate::volumes::placement::Placeholders;
 use crate::volumes::transfer::Transfers;
 use crate::volumes::{locks, objects};
 
@@ -281,88 +281,14 @@ async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Resu
     }
 }
 
-/// Fails if the eviction of `pods` would delete a claim, or leave them without replacements.
-async fn ensure_would_resume(client: &Client, node: &str, volumes: &[Volume], pods: &[Pod]) -> Result<()> {
-    for volume in volumes {
-        ensure!(
-            !loses_claim(client, volume).await?,
-            "the claim {} is ephemeral or terminating",
-            volume.label()
-        );
-    }
-
-    let node = client.api::<Node>().get(&Key::new("", node)).await?.context("its node was removed")?;
-    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
-        ensure_replaceable_on(&node, pod)?;
-
-        let sources = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        for source in sources.filter_map(|source| source.persistent_volume_claim.as_ref()) {
-            let key = Key::new(pod.namespace(), &source.claim_name);
-            let claim = client.api::<PersistentVolumeClaim>().get(&key).await?;
-            ensure!(claim.is_some_and(|claim| !claim.is_terminating()), "the claim {key} is terminating");
-        }
-    }
-    ensure_predecessors_ready(client, pods).await
-}
-
-fn ensure_replaceable_on(node: &Node, pod: &Pod) -> Result<()> {
-    let key = pod.key();
-    let controller =
-        pod.controller().with_context(|| format!("no controller would recreate the pod {key}"))?;
-    ensure!(controller.kind != "Job", "the pod {key} belongs to a Job, which would lose its work");
-
-    let spec = pod.spec.clone().unwrap_or_default();
-    let has_ephemeral = spec.volumes.iter().flatten().any(|source| source.ephemeral.is_some());
-    ensure!(!has_ephemeral, "the pod {key} would lose its ephemeral volume");
-
-    match placement::obstacle(node, pod) {
-        Some(why) => bail!("{why}, so the pod {key} could not return"),
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn only_the_hold_of_a_restore_forbids_a_stop() {
         for (hold, is_allowed) in [(Hold::Restore, false), (Hold::Backup, true), (Hold::Move, true)] {
             assert_eq!(ensure_verified(&Volume(Volume::held(hold, "w1"))).is_ok(), is_allowed, "{hold:?}");
-        }
-    }
-
-    #[test]
-    fn only_a_pod_that_would_return_with_its_data_is_stopped() {
-        let taint = |effect| json!({"taints": [{"key": "gpu", "effect": effect}]});
-        let tolerant = json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]});
-        for (kind, mut spec, node, expected) in [
-            (Some("StatefulSet"), json!({}), json!({}), None),
-            (Some("DaemonSet"), json!({}), taint("PreferNoSchedule"), None),
-            (Some("ReplicaSet"), tolerant, taint("NoSchedule"), None),
-            (Some("ReplicaSet"), json!({}), taint("NoSchedule"), Some("the taint gpu")),
-            (Some("ReplicaSet"), json!({}), json!({"unschedulable": true}), Some("cordoned")),
-            (
-                Some("ReplicaSet"),
-                json!({"volumes": [{"name": "a", "ephemeral": {}}]}),
-                json!({}),
-                Some("ephemeral"),
-            ),
-            (Some("Job"), json!({}), json!({}), Some("a Job")),
-            (None, json!({}), json!({}), Some("no controller")),
-        ] {
-            spec["containers"] = json!([]);
-            let owner =
-                |kind| json!({"apiVersion": "v1", "kind": kind, "name": "a", "uid": "1", "controller": true});
-            let pod = json!({"metadata": {"ownerReferences": Vec::from_iter(kind.map(owner))}, "spec": spec});
-            let node = api::decode::from_value(&json!({"spec": node})).unwrap();
-
-            let result = ensure_replaceable_on(&node, &api::decode::from_value(&pod).unwrap());
-            let error = result.err().map(|error| error.to_string());
-            assert_eq!(error.is_some(), expected.is_some(), "{pod}: {error:?}");
-            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{pod}");
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use client::{Client, Key, ListOptions, Object, PatchKind, Target};
 use k8s_openapi::api::core::v1::{Node, Pod, PodAffinityTerm, PodSpec};
 use serde_json::{Value, json};
@@ -33,6 +33,8 @@ const FINGERPRINT: &str = "windlass.dev/placement";
 const PRIORITY: i32 = 1_000_000_000;
 /// How long a controller may take to create a replacement.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the end of a stop waits for a pod that is still shutting down: the default grace period.
+const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The placeholders of one stop, and the pods that are to take their places.
@@ -56,6 +58,12 @@ impl Placeholders {
     pub(crate) async fn create(client: &Client, journal: &Journal, pods: &[Pod]) -> Result<()> {
         let stored = own_objects::journal(client).await?;
         ensure!(stored.metadata.resource_version == journal.resource_version, "an agent has ended the stop");
+
+        let unscheduled = ListOptions { fields: "spec.nodeName=".to_owned(), ..ListOptions::default() };
+        let waiting = client.api::<Pod>().list("", &unscheduled).await?;
+        if let Some((rival, pod)) = pods.iter().find_map(|pod| Some((rival(pod, &waiting)?, pod))) {
+            bail!("the Pending pod {} would keep {} away by its anti-affinity", rival.key(), pod.key());
+        }
 
         for pod in pods.iter().filter(|pod| is_active(pod)) {
             let description = "For the pods that keep the place of a pod while a backup has it stopped.";
@@ -85,6 +93,7 @@ impl Placeholders {
         let Some(claim) = journal.volumes.iter().find_map(|volume| volume.claim()) else { return Ok(found) };
 
         let started = Instant::now();
+        let mut deadline = started + REPLACEMENT_TIMEOUT;
         while !found.pods.is_empty() {
             let node = client.api::<Node>().get(&Key::new("", &journal.source)).await?;
             let Some(node) = node.filter(cluster::is_ready) else { break };
@@ -94,7 +103,13 @@ impl Placeholders {
 
             let (heirs, is_complete) = plan(&found.pods, &users, &node, &neighbors);
             found.heirs = heirs;
-            if is_complete || started.elapsed() > REPLACEMENT_TIMEOUT {
+
+            // A StatefulSet creates no replacement until the pod is gone.
+            let is_kept = |pod: &Pod| found.pods.iter().any(|placeholder| stands_for(placeholder, pod));
+            let is_leaving = users.iter().any(|pod| pod.is_terminating() && is_kept(pod));
+            if is_leaving && started.elapsed() < TERMINATION_TIMEOUT {
+                deadline = Instant::now() + REPLACEMENT_TIMEOUT;
+            } else if is_complete && !is_leaving || Instant::now() > deadline {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -179,12 +194,22 @@ fn may_bind(pod: &Pod, node: &Node, neighbors: &[Pod]) -> bool {
 
     let has_label = |key: &str| labels(node).contains_key(key);
     let mut terms = neighbors.iter().filter(|other| is_active(other)).flat_map(anti_affinity);
-    let is_repelled = terms.any(|term| {
-        let is_in_scope = term.namespace_selector.is_some()
-            || term.namespaces.iter().flatten().any(|name| name == pod.namespace());
-        is_in_scope && has_label(&term.topology_key) && selects(term.label_selector.as_ref(), pod)
-    });
+    let is_repelled = terms.any(|term| has_label(&term.topology_key) && may_select(&term, pod));
     !needs_scheduler && !is_repelled
+}
+
+/// One of the `waiting` pods that only `pod` itself keeps from its node. A placeholder has the pod's anti-affinity, but
+/// neither its namespace nor its labels, so the rival would be scheduled and then repel the replacement.
+fn rival<'a>(pod: &Pod, waiting: &'a [Pod]) -> Option<&'a Pod> {
+    let repels = |one: &Pod, other: &Pod| anti_affinity(one).iter().any(|term| may_select(term, other));
+    waiting.iter().find(|other| is_active(other) && repels(other, pod) && !repels(pod, other))
+}
+
+/// Whether a term of [`anti_affinity`] selects the pod. Any selector of namespaces is taken to match.
+fn may_select(term: &PodAffinityTerm, pod: &Pod) -> bool {
+    let is_in_scope = term.namespace_selector.is_some()
+        || term.namespaces.iter().flatten().any(|name| name == pod.namespace());
+    is_in_scope && selects(term.label_selector.as_ref(), pod)
 }
 
 /// A digest of what a pod has asked of the scheduler. A pod with the same one gains nothing by taking its place.
@@ -316,6 +341,16 @@ mod tests {
         assert_eq!(container["ports"], json!([{"containerPort": 80, "hostPort": 8080}]));
         assert_eq!(spec["affinity"]["podAntiAffinity"][REQUIRED][0]["namespaces"], json!(["shop"]));
         assert!(!spec.to_string().contains("tenant") && spec["hostPID"].is_null(), "{spec}");
+    }
+
+    #[test]
+    fn a_waiting_pod_is_a_rival_only_if_the_placeholder_would_not_repel_it() {
+        let repelling = || database("1", json!({}));
+        let tolerant = || database("2", json!({"affinity": null}));
+
+        assert!(rival(&tolerant(), &[repelling()]).is_some());
+        assert!(rival(&repelling(), &[repelling(), tolerant()]).is_none());
+        assert!(rival(&tolerant(), &[tolerant()]).is_none());
     }
 
     #[test]
