@@ -52,6 +52,11 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
 /// How long until a ready pod counts as available: zero if it does already, `None` if it is not ready.
 pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
     let since = ready_since(pod)?;
+    // The time is from the node's clock, which may be ahead.
+    if min_ready_seconds == 0 {
+        return Some(Duration::ZERO);
+    }
+
     let passed = now.duration_since(since);
     let needed = jiff::SignedDuration::from_secs(min_ready_seconds.into());
     Some(Duration::try_from(needed - passed).unwrap_or_default())

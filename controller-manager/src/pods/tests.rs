@@ -182,3 +182,13 @@ impl Default for Pod {
         Self::from(&v1::Pod::default())
     }
 }
+
+#[test]
+fn without_min_ready_seconds_a_ready_pod_is_available_whatever_its_nodes_clock_said() {
+    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": at(36_000)});
+    let pod: Pod = parse(&json!({"metadata": {"name": "a"}, "status": {"conditions": [ready]}}));
+    let now = Timestamp::UNIX_EPOCH;
+
+    assert!(is_available(&pod, 0, now));
+    assert!(!is_available(&pod, 5, now));
+}
