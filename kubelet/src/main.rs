@@ -13,6 +13,7 @@
 //! - `cri`, `cluster`: clients of the runtime and the API server
 //! - `spec`, `host`: functions of a pod's spec; host operations
 
+mod clock;
 mod cluster;
 mod container;
 mod cri;

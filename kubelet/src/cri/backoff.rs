@@ -7,6 +7,8 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use process::Backoff;
 
+use crate::clock;
+
 const DELAYS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
 /// After this long without a failure, the next one counts as the first.
 const RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
@@ -49,7 +51,7 @@ impl<K: Eq + Hash> KeyedBackoff<K> {
         let entry =
             self.entries.get(key).filter(|entry| failed_at.duration_since(entry.since) <= RESET_AFTER)?;
         let until = failed_at + entry.delay;
-        (now < until).then_some(ActiveDelay { delay: entry.delay, until })
+        clock::is_pending(until, now).then_some(ActiveDelay { delay: entry.delay, until })
     }
 
     /// The delay counted from the last recorded attempt, unless it has expired.

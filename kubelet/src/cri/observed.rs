@@ -1,5 +1,6 @@
 //! A pod's sandboxes and containers as the runtime reports them. Upstream: `kubecontainer.PodStatus`.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -122,7 +123,7 @@ impl Instance {
 pub(crate) struct Observed {
     /// Newest first.
     pub(crate) sandboxes: Vec<Sandbox>,
-    /// Newest first.
+    /// The instances of each container are newest first.
     pub(crate) containers: Vec<Instance>,
 }
 
@@ -188,7 +189,7 @@ impl Observer {
         let filter = PodSandboxFilter { label_selector: labels::selector(&self.uid), ..Default::default() };
         let mut found =
             self.runtime.list_pod_sandbox(ListPodSandboxRequest { filter: Some(filter) }).await?.items;
-        found.sort_by_key(|one| std::cmp::Reverse(one.created_at));
+        found.sort_by_key(|one| Reverse(sandbox_order(one)));
         let mut sandboxes = Vec::with_capacity(found.len());
         for (index, one) in found.into_iter().enumerate() {
             let mut sandbox = Sandbox {
@@ -229,7 +230,7 @@ impl Observer {
         let filter = ContainerFilter { label_selector: labels::selector(&self.uid), ..Default::default() };
         let mut found =
             self.runtime.list_containers(ListContainersRequest { filter: Some(filter) }).await?.containers;
-        found.sort_by_key(|one| std::cmp::Reverse(one.created_at));
+        found.sort_by_key(|one| Reverse(container_order(one)));
         let instances =
             try_join_all(found.iter().map(|one| self.container(&one.id, &one.pod_sandbox_id))).await?;
         Ok(instances.into_iter().flatten().collect())
@@ -244,6 +245,16 @@ impl Observer {
             found => Ok(found?.map(|status| instance(status, sandbox))),
         }
     }
+}
+
+/// Orders the sandboxes of a pod. The time only breaks ties, since the clock may have stepped back between two.
+pub(crate) fn sandbox_order(sandbox: &super::message::PodSandbox) -> (u32, i64) {
+    (sandbox.metadata.as_ref().map_or(0, |metadata| metadata.attempt), sandbox.created_at)
+}
+
+/// Orders the instances of a container, as [`sandbox_order`] does sandboxes.
+pub(crate) fn container_order(container: &super::message::Container) -> (u32, i64) {
+    (container.metadata.as_ref().map_or(0, |metadata| metadata.attempt), container.created_at)
 }
 
 fn instance(status: ContainerStatus, sandbox: &str) -> Instance {

@@ -8,12 +8,14 @@ use std::time::Duration;
 use client::Object;
 use tracing::{info, warn};
 
+use crate::clock::Reading;
 use crate::cri::labels::{CONTAINER_NAME, POD_UID};
 use crate::cri::logs::{self, rotate};
 use crate::cri::message::{
     Container, ContainerState, ListContainersRequest, ListPodSandboxRequest, PodSandbox, PodSandboxState,
     RemovePodSandboxRequest,
 };
+use crate::cri::observed::{container_order, sandbox_order};
 use crate::cri::{CriResult, Runtime, container_status, ignore_not_found};
 use crate::images::gc::{GcThresholds, ImageGc};
 use crate::pods::PodWorkers;
@@ -29,8 +31,17 @@ const MAX_DEAD_CONTAINERS: usize = 1;
 pub(crate) async fn run(pods: PodWorkers) {
     let mut images = image_gc(&pods);
     let mut round = 0_u32;
+    let mut clock = Reading::now();
     loop {
         tokio::time::sleep(INTERVAL).await;
+
+        // The workers sleep until times of the old clock, and their tokens may have become invalid.
+        let earlier = std::mem::replace(&mut clock, Reading::now());
+        if let Some(step) = clock.step_since(earlier) {
+            warn!(seconds = step.as_secs(), "the system clock has stepped; syncing all pods");
+            pods.wake_all();
+        }
+
         let settings = &pods.shared().settings;
         let limits = rotate::Limits {
             bytes: settings.container_log_max_size,
@@ -129,11 +140,11 @@ fn removable_sandboxes<'a>(sandboxes: &'a [PodSandbox], containers: &[Container]
     });
     let mut newest = HashMap::new();
     for sandbox in sandboxes {
-        let created_at = newest.entry(sandbox.labels.get(POD_UID)).or_insert(sandbox.created_at);
-        *created_at = sandbox.created_at.max(*created_at);
+        let order = newest.entry(sandbox.labels.get(POD_UID)).or_default();
+        *order = sandbox_order(sandbox).max(*order);
     }
     let used: HashSet<_> = containers.iter().map(|container| &container.pod_sandbox_id).collect();
-    let replaced = dead.filter(|one| one.created_at < newest[&one.labels.get(POD_UID)]);
+    let replaced = dead.filter(|one| sandbox_order(one) < newest[&one.labels.get(POD_UID)]);
     replaced.filter(|one| !used.contains(&one.id)).map(|one| one.id.as_str()).collect()
 }
 
@@ -164,7 +175,7 @@ fn group_instances(all: &[Container]) -> impl Iterator<Item = (&str, Vec<&Contai
         }
     }
     instances.into_iter().map(|((uid, _), mut instances)| {
-        instances.sort_by_key(|one| std::cmp::Reverse(one.created_at));
+        instances.sort_by_key(|one| std::cmp::Reverse(container_order(one)));
         (uid.as_str(), instances)
     })
 }
@@ -172,7 +183,9 @@ fn group_instances(all: &[Container]) -> impl Iterator<Item = (&str, Vec<&Contai
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cri::message::{ContainerConfig, CreateContainerRequest, PodSandboxConfig};
+    use crate::cri::message::{
+        ContainerConfig, CreateContainerRequest, PodSandboxConfig, PodSandboxMetadata,
+    };
     use crate::cri::tests::fake::FakeRuntime;
 
     fn labels() -> HashMap<String, String> {
@@ -220,6 +233,10 @@ mod tests {
         assert_eq!(removable_sandboxes(&all, &[container]), ["a"]);
         let all = [sandbox("a", 1, PodSandboxState::SandboxReady), sandbox("b", 2, dead)];
         assert!(removable_sandboxes(&all, &[]).is_empty());
+
+        let metadata = Some(PodSandboxMetadata { attempt: 1, ..Default::default() });
+        let all = [sandbox("a", 2, dead), PodSandbox { metadata, ..sandbox("b", 1, dead) }];
+        assert_eq!(removable_sandboxes(&all, &[]), ["a"], "the clock has stepped back");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::start::StartContext;
 use super::{Shared, sandbox};
+use crate::clock;
 use crate::cluster::events::ContainerEvents;
 use crate::cluster::key_in_namespace;
 use crate::cri::CriResult;
@@ -95,7 +96,7 @@ impl PodVolumes {
         }
         let now = Timestamp::now();
         let is_unblocked = self.unblocked.take();
-        if let Some((_, at)) = self.retry.filter(|(_, at)| *at > now && !is_unblocked) {
+        if let Some((_, at)) = self.retry.filter(|(_, at)| clock::is_pending(*at, now) && !is_unblocked) {
             return Err(at);
         }
         if volumes::has_external(pod) {
@@ -163,7 +164,10 @@ impl PodVolumes {
         let now = Timestamp::now();
         // Provisioned local volumes that are in place need no API request.
         let has_only_local = self.external_for.is_none() && !self.local.is_empty();
-        if has_only_local && self.external_at <= Some(now) && !LocalMount::is_any_stale(&self.local).await {
+        if has_only_local
+            && !self.external_at.is_some_and(|at| clock::is_pending(at, now))
+            && !LocalMount::is_any_stale(&self.local).await
+        {
             self.external_at = Some(now + EXTERNAL_PERIOD);
         }
         // As in upstream's kubelet, a changed annotation triggers a refresh.
@@ -172,7 +176,7 @@ impl PodVolumes {
             .as_ref()
             .is_some_and(|old| old.metadata.annotations != pod.metadata.annotations);
         let is_unblocked = self.unblocked.take() && self.external_failed;
-        if self.external_at.is_some_and(|at| at <= now || is_annotated || is_unblocked) {
+        if self.external_at.is_some_and(|at| !clock::is_pending(at, now) || is_annotated || is_unblocked) {
             shared.volumes.waiting.add(&self.unblocked);
             let refresh = shared.volumes.begin_refresh(pod.clone(), downward.clone(), self.wake.clone());
             self.external = Some((refresh, pod.clone()));

@@ -16,6 +16,8 @@ use crate::spec;
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 /// A token is renewed after this time, however long it is valid.
 const MAX_TOKEN_AGE: SignedDuration = SignedDuration::from_hours(24);
+/// By how much the clocks of a node and a control plane may differ. Validators allow a token this much leeway.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// Pod UID, audience and lifetime in seconds.
 type TokenKey = (String, String, i64);
@@ -24,6 +26,15 @@ struct Token {
     text: String,
     renew_at: Timestamp,
     expires_at: Timestamp,
+}
+
+impl Token {
+    /// When to renew a token that was requested for `seconds`. One that has more left than that is from a clock that
+    /// was ahead, and is not valid yet.
+    fn due_at(&self, seconds: i64, now: Timestamp) -> Timestamp {
+        let lifetime = SignedDuration::from_secs(seconds).saturating_add(MAX_CLOCK_SKEW);
+        if now.duration_until(self.expires_at) > lifetime { now } else { self.renew_at }
+    }
 }
 
 /// The tokens in use, by pod.
@@ -50,7 +61,7 @@ impl TokenManager {
         let old = {
             let known = self.known.lock();
             let old = known.get(&which).filter(|token| now < token.expires_at);
-            if let Some(token) = old.filter(|token| now < token.renew_at) {
+            if let Some(token) = old.filter(|token| now < token.due_at(seconds, now)) {
                 return Ok((token.text.clone(), token.expires_at));
             }
             old.map(|token| (token.text.clone(), token.expires_at))
@@ -73,7 +84,9 @@ impl TokenManager {
     /// When the first token of a pod must be renewed.
     pub(crate) fn renew_at(&self, uid: &str) -> Option<Timestamp> {
         let known = self.known.lock();
-        known.iter().filter(|((owner, _, _), _)| owner == uid).map(|(_, token)| token.renew_at).min()
+        let now = Timestamp::now();
+        let own = known.iter().filter(|((owner, _, _), _)| owner == uid);
+        own.map(|((_, _, seconds), token)| token.due_at(*seconds, now)).min()
     }
 
     /// Drops the tokens of a pod that is gone.
@@ -97,5 +110,20 @@ fn request(pod: &Pod, audience: String, seconds: i64) -> TokenRequest {
             expiration_seconds: Some(seconds),
         }),
         ..TokenRequest::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_from_the_future_is_renewed_at_once() {
+        let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+        let token = Token { text: String::new(), renew_at: at(648), expires_at: at(660) };
+
+        for (now, due) in [(600, 648), (599, 648), (590, 590), (0, 0)] {
+            assert_eq!(token.due_at(3600, at(now)), at(due), "{now}");
+        }
     }
 }

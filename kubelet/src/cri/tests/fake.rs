@@ -29,7 +29,7 @@ struct State {
 }
 
 impl State {
-    /// A strictly increasing timestamp in nanoseconds.
+    /// A timestamp in nanoseconds. It increases strictly, unless a test steps the clock.
     fn now(&mut self) -> i64 {
         self.clock += 1;
         let now = jiff::Timestamp::now().as_nanosecond();
@@ -81,6 +81,11 @@ impl FakeRuntime {
     /// Removes the containers of a name behind the kubelet's back.
     pub(crate) fn forget(&self, name: &str) {
         self.state.lock().containers.retain(|_, (_, one)| one.metadata.as_ref().unwrap().name != name);
+    }
+
+    /// Steps the clock of all later timestamps.
+    pub(crate) fn step_clock(&self, minutes: i64) {
+        self.state.lock().clock += minutes * 60_000_000_000;
     }
 
     /// Moves every exit to this time.
@@ -304,6 +309,7 @@ impl Runtime for FakeRuntime {
         let containers = found.map(|(sandbox, one)| Container {
             id: one.id.clone(),
             pod_sandbox_id: sandbox.clone(),
+            metadata: one.metadata.clone(),
             state: one.state,
             created_at: one.created_at,
             labels: one.labels.clone(),

@@ -371,7 +371,9 @@ impl PodWorker {
 
     /// Removes the starts that are in back-off from the plan. Returns when the first of them is due.
     fn defer_backed_off_starts(&self, pod: &Pod, plan: &mut Plan, now: Timestamp) -> Option<Timestamp> {
-        let retry_at = |name: &str| Some(self.failures.get(name)?.retry_at).filter(|at| *at > now);
+        let retry_at = |name: &str| {
+            Some(self.failures.get(name)?.retry_at).filter(|at| crate::clock::is_pending(*at, now))
+        };
         let deferred_until = |start: &Start| retry_at(&container(pod, *start)?.name);
         let earliest = plan.start.iter().filter_map(deferred_until).min();
         plan.start.retain(|start| deferred_until(start).is_none());
