@@ -18,6 +18,7 @@ Requires: (runc or containerd.io)
 Requires: nftables, iproute, kmod
 # RHEL 10 has no package of the CNI plugins.
 Recommends: containernetworking-plugins, ca-certificates, e2fsprogs, rsync
+Suggests: restic >= 0.14
 
 %description
 Windlass serves the Kubernetes API and runs pods on containerd. This package

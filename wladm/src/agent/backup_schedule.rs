@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, error, info, warn};
 
 use super::backup_repeats::Repeats;
-use super::volume_copies::Keeper;
+use super::volume_copies::{Keeper, read_copies};
 use crate::backups::blocking::detached;
 use crate::backups::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
 use crate::backups::s3::Bucket;
@@ -26,7 +26,7 @@ use crate::task::{self, HostWatch};
 use crate::terminal::excerpt;
 use crate::volumes::backup::stop::BackupStop;
 use crate::volumes::backup::{self, stranded};
-use crate::volumes::copies::{self, Retention};
+use crate::volumes::copies;
 use crate::volumes::locks;
 use crate::volumes::transfer::{IDLE_TIMEOUT, Transfers};
 
@@ -141,8 +141,8 @@ impl Policy {
 struct Runner {
     series: Series,
     client: Client,
-    /// The archive last seen in the bucket.
-    uploaded: Option<(Name, S3Config)>,
+    /// The archive last seen in the bucket, and up to when snapshots were verified. A check lets older archives expire.
+    uploaded: Option<(Name, S3Config, Option<Timestamp>)>,
     /// Why the last archive that this process wrote lacks volumes.
     unsaved: Option<String>,
     /// Why the last upload left expired archives in the bucket.
@@ -320,14 +320,14 @@ impl Runner {
             }
         }
         if let Some(s3) = &host.cluster.config.backup.s3 {
-            let wanted = Some((newest.clone(), s3.clone()));
+            let wanted = Some((newest.clone(), s3.clone(), self.keeper.verified()));
             if self.uploaded != wanted {
                 let bucket = Bucket::of_cluster(host, &self.client, s3).await?;
                 let directory = catalog::directory(host);
                 let synced = match self.series {
                     Series::State => bucket.sync(&directory, &newest, policy.keep_in_bucket).await,
                     Series::Volumes => {
-                        let retention = Retention::read(&self.client, policy.keep_in_bucket).await?;
+                        let (_, retention) = read_copies(host, &self.client, policy.keep_in_bucket).await?;
                         copies::bucket::sync(&bucket, &directory, &newest, &retention).await
                     }
                 };

@@ -1,5 +1,5 @@
-//! A control plane's care for the copies of volumes: it mirrors archives, prunes, publishes what it holds, and exports
-//! the age of the copy from which each volume would be recovered.
+//! A control plane's care for the copies of volumes: it mirrors archives, prunes, checks the restic repository,
+//! publishes what it holds, and exports the age of the copy from which each volume would be recovered.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,8 +18,9 @@ use tracing::{info, warn};
 use crate::backups::blocking::detached;
 use crate::backups::catalog::Name;
 use crate::node::host::Host;
-use crate::volumes::copies::{Directory, Holdings, Retention, local, mirror};
+use crate::volumes::copies::{Check, Directory, Holdings, Retention, local, mirror, repository};
 use crate::volumes::model::Volume;
+use crate::volumes::restic;
 use crate::volumes::transfer::Transfers;
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,6 +43,8 @@ pub(super) struct Keeper {
     examined: BTreeSet<PathBuf>,
     /// Why the last round could not mirror an archive.
     failure: Option<String>,
+    /// The last check of the restic repository. Until this process has made one, the published result stays.
+    check: Option<Check>,
 }
 
 impl Keeper {
@@ -56,11 +59,22 @@ impl Keeper {
     ) {
         let round = async {
             self.add_indexes(host).await?;
+            let own = host.clone();
+            if let Err(error) = detached(move || restic::remove_abandoned(&own)).await {
+                warn!("cannot remove what a killed backup has unpacked: {error:#}");
+            }
+
             if let Some(keep) = keep {
-                let retention = timeout(API_TIMEOUT, Retention::read(client, keep)).await??;
-                let directory = timeout(API_TIMEOUT, Directory::read(host, client)).await??;
+                let intact = self.check_repository(host, client).await?;
+
+                let (directory, retention) = read_copies(host, client, keep).await?;
                 let mirrored = prune_and_mirror(host, client, directory, retention, spared).await;
                 self.failure = mirrored.err().map(|error| format!("{error:#}")).inspect(|why| warn!("{why}"));
+
+                if let Some((intact, check)) = intact.zip(self.check.as_mut()) {
+                    let (directory, retention) = read_copies(host, client, keep).await?;
+                    intact.forget_expired(client, directory, retention, check).await;
+                }
             } else {
                 self.failure = None;
             }
@@ -78,10 +92,41 @@ impl Keeper {
             Holdings { failure: self.failure.clone(), ..detached(move || Holdings::scan(&own)).await? };
 
         let publish = async {
+            let holdings = Holdings { check: self.last_check(host, client).await?, ..holdings };
             holdings.publish(client, &host.machine.name).await?;
             observe(host, client).await
         };
         timeout(API_TIMEOUT, publish).await?
+    }
+
+    /// The time of the newest archive whose snapshots this process has verified.
+    pub(super) fn verified(&self) -> Option<Timestamp> {
+        self.check.as_ref()?.verified()
+    }
+
+    /// Checks the restic repository if that is due, and publishes the result.
+    async fn check_repository(&mut self, host: &Host, client: &Client) -> Result<Option<repository::Intact>> {
+        if host.cluster.config.backup.restic.is_none() {
+            return Ok(None);
+        }
+
+        let last = timeout(API_TIMEOUT, self.last_check(host, client)).await??;
+        let directory = timeout(API_TIMEOUT, Directory::read(host, client)).await??;
+        let Some((check, intact)) = repository::check(host, client, directory, last).await? else {
+            return Ok(None);
+        };
+
+        self.check = Some(check);
+        self.publish(host, client).await?;
+        Ok(intact)
+    }
+
+    async fn last_check(&self, host: &Host, client: &Client) -> Result<Option<Check>> {
+        match (&host.cluster.config.backup.restic, &self.check) {
+            (None, _) => Ok(None),
+            (Some(_), Some(check)) => Ok(Some(check.clone())),
+            (Some(_), None) => Holdings::last_check(client, &host.machine.name).await,
+        }
     }
 
     async fn add_indexes(&mut self, host: &Host) -> Result<()> {
@@ -90,6 +135,15 @@ impl Keeper {
         self.examined = detached(move || local::add_indexes(&host, &mut examined).map(|()| examined)).await?;
         Ok(())
     }
+}
+
+/// The known copies, and what decides which of them stay.
+pub(super) async fn read_copies(host: &Host, client: &Client, keep: usize) -> Result<(Directory, Retention)> {
+    let retention = timeout(API_TIMEOUT, Retention::read(client, keep)).await??;
+    let directory = timeout(API_TIMEOUT, Directory::read(host, client)).await??;
+
+    let retention = retention.with_checks(&directory);
+    Ok((directory, retention))
 }
 
 /// Deletes what has expired, and fetches the archives that only one other control plane has.

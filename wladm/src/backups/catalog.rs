@@ -76,6 +76,11 @@ impl Name {
         self.reason.ends_with(VOLUMES) || self.reason.ends_with(INCOMPLETE)
     }
 
+    /// The [`writer`] of the archive.
+    pub(crate) fn writer(&self) -> &str {
+        &self.node
+    }
+
     /// Whether one host wrote both archives of one cluster, by the same schedule.
     pub(crate) fn is_in_series_of(&self, other: &Self) -> bool {
         let series =

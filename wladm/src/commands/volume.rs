@@ -155,6 +155,8 @@ async fn inspect(host: &Host, client: &Client) -> Result<(Survey, Directory, Vec
     let notice = |failure| Finding { impact: Impact::Notice, nodes: Vec::new(), failure };
     findings.extend(copies.complete(host, client, &survey.volumes).await.map(notice));
     findings.extend(copies.warnings(&host.cluster, &survey.volumes).into_iter().map(notice));
+    let fault = |failure| Finding { impact: Impact::Fault, nodes: Vec::new(), failure };
+    findings.extend(copies.repository_faults().into_iter().map(fault));
     Ok((survey, copies, findings))
 }
 

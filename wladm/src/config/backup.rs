@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+use super::restic::ResticConfig;
 use super::{is_default, read_text};
 use crate::text::Text;
 
@@ -38,6 +39,8 @@ pub struct BackupConfig {
     /// Whether backups may run hooks and stop pods. If unset, the ConfigMap `windlass-backup` decides.
     #[serde(skip_serializing_if = "is_default")]
     pub consistent_copies: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) restic: Option<ResticConfig>,
 }
 
 /// The schedule of archives that include the local volumes.
@@ -127,6 +130,9 @@ impl BackupConfig {
                 "backup.s3 needs backup.recipients, as an archive holds all of the cluster's keys; `age-keygen` \
                  creates a key pair"
             );
+        }
+        if let Some(restic) = &self.restic {
+            restic.validate(self).context("backup.restic")?;
         }
         Ok(())
     }
@@ -253,6 +259,7 @@ impl Default for BackupConfig {
             volumes: None,
             node_timeout: None,
             consistent_copies: None,
+            restic: None,
         }
     }
 }
@@ -285,6 +292,14 @@ mod tests {
             ("s3: {url: 's3://b', endpoint: 'https://s3.test', serverSideEncryption: kms}", "AES256"),
             ("s3: {url: 's3://b', endpoint: 'https://s3.test', kmsKeyId: hunter2}", "kmsKeyId needs"),
             ("volumes: {keep: 0}", "volumes.keep"),
+            ("restic: {repository: /r}", "needs the schedule"),
+            ("{volumes: {}, restic: {repository: 's3://b/r'}}", "needs backup.s3"),
+            (
+                "{volumes: {}, restic: {repository: 'rest:https://u:hunter2@r.test'}}",
+                "an absolute path, or s3://",
+            ),
+            ("{volumes: {}, restic: {repository: /r, password: hunter2}}", "unknown field"),
+            ("{volumes: {}, restic: {repository: /r, workDirectory: w}}", "workDirectory must be"),
             ("nodeTimeout: -1h", "between 1s and 12h"),
             ("nodeTimeout: 13h", "between 1s and 12h"),
         ] {

@@ -10,6 +10,7 @@ mod ingress;
 pub(crate) mod new_fields;
 mod proxy;
 mod registry;
+mod restic;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ pub use self::containerd::ContainerdConfig;
 pub use self::ingress::{GatewayAddresses, IngressConfig, PolicyAlias};
 pub use self::proxy::HttpProxy;
 pub use self::registry::{DEFAULT_REGISTRY, Registry};
+pub(crate) use self::restic::ResticLocation;
 pub use crate::compat::config::{Backup, Config};
 use crate::text::Text;
 

@@ -15,12 +15,13 @@ pub(crate) struct NewField {
     is_set: fn(&ClusterConfig) -> bool,
 }
 
-const TABLE: [NewField; 3] = [
+const TABLE: [NewField; 4] = [
     NewField {
         name: "backup.consistentCopies",
         since: [0, 5, 0],
         is_set: |config| config.backup.consistent_copies.is_some(),
     },
+    NewField { name: "backup.restic", since: [0, 5, 0], is_set: |config| config.backup.restic.is_some() },
     NewField { name: "podMTU", since: [0, 5, 0], is_set: |config| config.pod_mtu.is_some() },
     NewField {
         name: "an IPv6 virtualIP",

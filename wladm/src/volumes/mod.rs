@@ -14,6 +14,7 @@ pub(crate) mod model;
 pub(crate) mod moves;
 pub(crate) mod objects;
 pub(crate) mod recover;
+pub(crate) mod restic;
 pub(crate) mod transfer;
 
 mod demand;

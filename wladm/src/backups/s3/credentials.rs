@@ -12,7 +12,7 @@ const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 
-pub(super) async fn from_secret(client: &Client) -> Result<Credentials> {
+pub(crate) async fn from_secret(client: &Client) -> Result<Credentials> {
     let origin = || format!("cannot get S3 credentials from the Secret {NAMESPACE}/{SECRET}");
     let data = record::read_secret(client, SECRET).await.with_context(origin)?;
     let found =

@@ -18,7 +18,9 @@ use hyper::body::Bytes;
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, Method};
 
-pub(crate) use self::credentials::from_environment as environment_credentials;
+pub(crate) use self::credentials::{
+    from_environment as environment_credentials, from_secret as secret_credentials,
+};
 use self::request::{Operation, Retry, Transport};
 use self::response::{ErrorKind, in_amazon_namespace};
 use super::catalog::{self, Name};

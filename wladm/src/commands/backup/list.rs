@@ -83,7 +83,7 @@ async fn in_bucket(bucket: &Bucket) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The copies that may be inconsistent, or that this is unknown.
+/// Where the volumes are and which copies may be inconsistent, or that this is unknown.
 fn describe_volumes(name: &str, index: Option<Index>) -> Vec<String> {
     let Some(index) = index else {
         let unknown = "its volumes are unknown: `wladm backup verify` lists them";
@@ -91,7 +91,11 @@ fn describe_volumes(name: &str, index: Option<Index>) -> Vec<String> {
     };
 
     let doubts = index.copies.iter().filter_map(|copy| Some((copy.label(), copy.doubt()?)));
-    doubts.map(|(label, why)| format!("the copy of {label} may be inconsistent: {why}")).collect()
+    let doubts = doubts.map(|(label, why)| format!("the copy of {label} may be inconsistent: {why}"));
+    let snapshot = index.copies.iter().find_map(|copy| copy.snapshot.as_ref());
+    let place = snapshot
+        .map(|snapshot| format!("its volumes are in the restic repository {}", snapshot.repository.0));
+    place.into_iter().chain(doubts).collect()
 }
 
 fn origin(name: &str) -> Option<(Timestamp, String)> {

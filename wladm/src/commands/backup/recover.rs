@@ -25,6 +25,7 @@ use crate::volumes::copies::{Directory, Located, mirror};
 use crate::volumes::model::{self, Volume};
 use crate::volumes::recover::failover::{Failover, Group, Loss, Stranded, ensure_down};
 use crate::volumes::recover::restore::inconsistency;
+use crate::volumes::restic;
 use crate::volumes::transfer::Transfers;
 
 /// Flags of `wladm volume recover`.
@@ -389,8 +390,11 @@ impl Recovery {
             read_sections(&mut archive.volume_sections()?, &mut |index, data| {
                 let Some(entry) = entries.get(index) else { return };
                 let Some(volume) = pending.remove(entry.volume().name()) else { return };
-                match failover.recover(volume, archive.manifest.created, entry, data, self.args.to.as_deref())
-                {
+                let recovered = restic::fetch(&failover.transfers, entry).and_then(|mut snapshot| {
+                    let data = snapshot.as_mut().map_or(data, |snapshot| snapshot);
+                    failover.recover(volume, archive.manifest.created, entry, data, self.args.to.as_deref())
+                });
+                match recovered {
                     Ok(node) => println!("{}: recovered on {node}{}", volume.label(), inconsistency(entry)),
                     Err(error) => report_failure(volume, &format!("{error:#}"), failed),
                 }

@@ -6,7 +6,7 @@ use defaults::path::{KUBELET_ROOT, POD_LOGS};
 use nix::sys::statvfs::statvfs;
 
 use super::{Findings, Proposal};
-use crate::config::{ClusterConfig, Component};
+use crate::config::{ClusterConfig, Component, ResticLocation};
 use crate::files::{self, below};
 use crate::machine::{ETC, PKI, STORE_DATA};
 use crate::node::data_links::DEFAULT;
@@ -56,6 +56,7 @@ enum Purpose {
     Data,
     Volumes,
     Backups,
+    Repository,
     Pods,
     Binaries,
     /// Any other path in `extraFlags`.
@@ -91,7 +92,7 @@ pub(super) fn examine(root: &Path, proposal: &Proposal, installed: Option<&Host>
         let mut findings = directory.examine();
         findings.notes.push(format!("Uses {} as {}.", directory.describe(), purpose.setting()));
         // Nobody can edit an archive's configuration, and a restore matters more than the next backup.
-        let is_tolerated = !is_typed && purpose == Purpose::Backups;
+        let is_tolerated = !is_typed && purpose.is_for_backups();
         parts.push(if is_tolerated { findings.into_warnings() } else { findings });
     }
     parts.push(flag_paths(root, proposal, installed));
@@ -230,7 +231,13 @@ impl Purpose {
     /// The directories of the cluster's configuration that a host uses.
     fn configured(proposal: &Proposal) -> Vec<Self> {
         let of_node = [Self::Volumes, Self::Pods].into_iter().filter(|_| !proposal.settings.witness);
-        of_node.chain(proposal.has_api_server().then_some(Self::Backups)).collect()
+        let of_control_plane =
+            [Self::Backups, Self::Repository].into_iter().filter(|_| proposal.has_api_server());
+        of_node.chain(of_control_plane).collect()
+    }
+
+    fn is_for_backups(self) -> bool {
+        matches!(self, Self::Backups | Self::Repository)
     }
 
     fn setting(self) -> &'static str {
@@ -238,6 +245,7 @@ impl Purpose {
             Self::Data => "the data directory",
             Self::Volumes => "the kubelet's --local-volume-dir",
             Self::Backups => "backup.directory",
+            Self::Repository => "backup.restic.repository",
             Self::Pods => "the kubelet's --root-dir",
             Self::Binaries => "--bin-dir",
             Self::Flag => "extraFlags",
@@ -249,6 +257,10 @@ impl Purpose {
             Self::Data | Self::Binaries | Self::Flag => DEFAULT.into(),
             Self::Volumes => config.volume_directory(),
             Self::Backups => config.backup.directory.clone(),
+            Self::Repository => match config.backup.restic.as_ref().map(|restic| &restic.repository.0) {
+                Some(ResticLocation::Directory(path)) => path.clone(),
+                Some(ResticLocation::Bucket(_)) | None => DEFAULT.into(),
+            },
             Self::Pods => config.kubelet_root(),
         }
     }
@@ -400,7 +412,7 @@ impl<'a> Directory<'a> {
             ));
         }
         let filesystem = mount.filesystem.as_str();
-        (self.purpose != Purpose::Backups && WITHOUT_UNIX_PERMISSIONS.contains(&filesystem)).then(|| {
+        (!self.purpose.is_for_backups() && WITHOUT_UNIX_PERMISSIONS.contains(&filesystem)).then(|| {
             format!("is on {filesystem}, which does not keep owners and modes: use ext4, XFS or btrfs")
         })
     }
@@ -414,7 +426,7 @@ impl<'a> Directory<'a> {
             Some("is on the system's own disk, as no other is mounted there".to_owned())
         } else if !is_system && !self.mounts.returns_at_boot(mount) {
             Some(format!("is on {}, which /etc/fstab does not mount at boot", mount.point.display()))
-        } else if self.purpose != Purpose::Backups && mount.is_remote() {
+        } else if !self.purpose.is_for_backups() && mount.is_remote() {
             Some(format!("is on {}: no other host may use the same directory", mount.filesystem))
         } else {
             None

@@ -9,6 +9,7 @@ pub(crate) mod nat;
 pub(crate) mod other_cluster;
 mod ports;
 mod proposal;
+pub(crate) mod restic;
 mod trials;
 
 use std::fs;

@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::{Findings, addresses, directories, names, other_cluster};
+use super::{Findings, addresses, directories, names, other_cluster, restic};
 use crate::config::{ClusterConfig, Component};
 use crate::node::data_links;
 use crate::node::host::Host;
@@ -60,6 +60,7 @@ impl Proposal {
         parts.push(directories::examine(root, &proposal, installed.as_ref()));
         parts.push(addresses::examine(&proposal, installed.as_ref())?);
         parts.push(names::examine(&proposal));
+        parts.push(restic::examine(&proposal, restic::ensure_installed));
         Ok(parts.into_iter().collect())
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::volumes::restic::Snapshot;
 use crate::volumes::transfer::tree::Stats;
 
 /// Whether a copy can be trusted to start its application.
@@ -29,6 +30,9 @@ pub(crate) struct SavedCopy {
     /// If a pod uses the volume with others: the name of the first of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// Where the data is, if the section has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Snapshot>,
 }
 
 /// How the volume's pods were kept from writing.
@@ -111,7 +115,12 @@ mod tests {
     #[test]
     fn earlier_releases_read_a_record_as_its_stats() {
         let stats = Stats { files: 5, bytes: 9, blocks: 2, changed: 1 };
-        let copy = SavedCopy { stats, method: Method::Stop, problem: Some("why".to_owned()), group: None };
+        let copy = SavedCopy {
+            stats,
+            method: Method::Stop,
+            problem: Some("why".to_owned()),
+            ..SavedCopy::default()
+        };
 
         let record = serde_json::to_value(Outcome::Saved(copy)).unwrap();
         assert_eq!(serde_json::from_value::<Stats>(record["saved"].clone()).unwrap(), stats);

@@ -11,6 +11,7 @@ use anyhow::{Error, Result, anyhow};
 use client::Client;
 use tracing::warn;
 
+use super::consistency::SavedCopy;
 use super::pause::{Pause, Pauser, PodStopper};
 use super::plan::{Plan, Shares, owner};
 use super::{Outcome, events};
@@ -35,6 +36,11 @@ pub(super) trait Sink {
     /// Reads a volume's tree with the checks of `tree::verify`, and returns what those counted. The data is no copy yet:
     /// the node may still report a failure.
     fn receive(&mut self, volume: &Volume, tree: &mut dyn Read) -> Result<Fetched>;
+
+    /// Makes a copy of what was received, now that its node has confirmed it. Long work calls `progress`.
+    fn keep(&mut self, _: &Volume, _: &mut SavedCopy, _progress: &dyn Fn()) -> Result<Result<(), Unsaved>> {
+        Ok(Ok(()))
+    }
 
     /// Records the outcome, which every volume has. Keeps what was received only if the volume is [`Outcome::Saved`].
     /// Pods may be paused meanwhile, so long work calls `progress`.
@@ -122,11 +128,18 @@ impl Source {
                 self.pauser.end(&self.transfers, group, &mut pause);
             }
 
-            let outcome = match fetched {
+            let mut copy = fetched.map(|fetched| fetched.map(|stats| pause.record(volume, group, stats)));
+            if let Some(Ok(saved)) = &mut copy
+                && let Err(unsaved) = sink.keep(volume, saved, &|| pause.progress())?
+            {
+                copy = Some(Err(unsaved));
+            }
+
+            let outcome = match copy {
                 None => Outcome::Foreign,
-                Some(Ok(stats)) => {
+                Some(Ok(saved)) => {
                     causes.push((volume.name().to_owned(), None));
-                    Outcome::Saved(pause.record(volume, group, stats))
+                    Outcome::Saved(saved)
                 }
                 Some(Err(Unsaved { cause, error })) => {
                     let why = excerpt(&format!("{error:#}"));

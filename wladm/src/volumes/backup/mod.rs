@@ -15,6 +15,7 @@ mod fetch;
 mod plan;
 mod resumption;
 mod save;
+mod snapshots;
 mod spool;
 
 use std::io::{BufRead, Read};
@@ -28,6 +29,7 @@ pub(crate) use self::fetch::Source;
 pub(crate) use self::pause::PodStopper;
 pub(crate) use self::save::create;
 use super::model::Volume;
+use super::restic::Snapshot;
 use super::transfer::tree;
 use super::transfer::wire::{ChunkReader, read_line};
 use crate::backups::archive::Archive;
@@ -68,6 +70,11 @@ impl Entry {
         self.copy().map(SavedCopy::consistency)
     }
 
+    /// Where the data is, if not in the archive.
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
+        self.copy()?.snapshot.as_ref()
+    }
+
     /// Why a local volume was not saved.
     pub(crate) fn failure(&self) -> Option<&str> {
         match &self.outcome {
@@ -95,7 +102,7 @@ pub(crate) fn verified_entries(archive: &Archive) -> Result<Vec<Entry>> {
     let mut entries = visit_entries(archive, &mut |_, data| trees.push(tree::verify(data)))?;
 
     for (entry, tree) in entries.iter_mut().zip(trees) {
-        if let (Outcome::Saved(_), Err(error)) = (&entry.outcome, tree) {
+        if let (Outcome::Saved(SavedCopy { snapshot: None, .. }), Err(error)) = (&entry.outcome, tree) {
             entry.outcome = Outcome::Failed(excerpt(&format!("its data cannot be read: {error:#}")));
         }
     }
@@ -140,7 +147,10 @@ pub(crate) fn describe(entries: &[Entry]) -> String {
     entries.sort_by_cached_key(|entry| entry.volume.label());
     let rows = entries.iter().map(|entry| {
         let copy = match &entry.outcome {
-            Outcome::Saved(copy) => copy.to_string(),
+            Outcome::Saved(copy) => match &copy.snapshot {
+                Some(snapshot) => format!("{copy}; restic snapshot {}", snapshot.id),
+                None => copy.to_string(),
+            },
             Outcome::Failed(why) => format!("NOT SAVED: {why}"),
             Outcome::Foreign => "not included: not a built-in local volume".to_owned(),
         };

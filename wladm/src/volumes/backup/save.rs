@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow};
 
 use super::fetch::{Cause, Fetched, Sink, Source, Unsaved};
 use super::plan::{Plan, Shares, owner};
+use super::snapshots::Snapshots;
 use super::spool::Spool;
 use super::{Entry, Outcome, entries, failures};
 use crate::backups::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
@@ -18,6 +19,7 @@ use crate::backups::space;
 use crate::node::host::Host;
 use crate::volumes::copies::{Holdings, Index, Retention};
 use crate::volumes::model::Volume;
+use crate::volumes::restic::Writer;
 use crate::volumes::transfer::Transfers;
 use crate::volumes::transfer::wire::{ChunkWriter, write_line};
 
@@ -35,12 +37,23 @@ pub(crate) async fn create(source: Source, reason: &str, output: Option<&Path>) 
     let schedule = host.cluster.config.backup.volumes.as_ref().filter(|_| reason == SCHEDULED);
     let keep = schedule.map(|schedule| schedule.keep);
     let usual_directory = catalog::directory(&host);
+    // An archive that the user takes away has the data itself.
+    let restic = host.cluster.config.backup.restic.clone().filter(|_| output.is_none());
 
     let write = move |mut draft: PartialArchive, snapshot: Snapshot<'_>| {
         let directory = draft.directory().to_owned();
+        let name = draft.path_with(VOLUMES).file_name().and_then(|name| Name::parse(name.to_str()?));
         let mut missing = BTreeSet::new();
         let sections = |out: &mut dyn Write, file: &File| {
             let plan = source.transfers.runtime.block_on(Plan::new(&source.transfers))?;
+            if let Some(restic) = &restic {
+                let archive = name.context("the archive has no name")?;
+                let writer = Writer::open(&source.transfers, &restic.repository.0, archive)?;
+                let mut sink = Snapshots::new(&source.transfers.host, writer, &plan, out)?;
+                missing = source.copy_all(&plan, &mut sink)?;
+                return write_line(out, &None::<Volume>);
+            }
+
             let mut sink = Sections::new(&source.transfers.host, &plan, &directory, out, file)?;
             if let Some(keep) = keep.filter(|_| plan.is_shared()) {
                 sink.leave_room_for_successors(&source.transfers, &plan, keep)?;

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::holdings::Holdings;
 use super::index::{Index, VolumeCopy};
 use super::retention::Retention;
+use super::snapshots::Checks;
 use crate::backups::archive::Archive;
 use crate::backups::blocking::detached;
 use crate::backups::catalog::{Name, SCHEDULED};
@@ -33,6 +34,9 @@ pub(crate) struct Directory {
     pub(super) failures: BTreeMap<String, String>,
     /// The URL of the configured bucket.
     pub(super) bucket: Option<String>,
+    pub(super) checks: Checks,
+    /// The control planes that are up.
+    pub(super) up: Vec<String>,
     pub(super) now: Timestamp,
 }
 
@@ -61,15 +65,17 @@ impl Directory {
     /// Reads this host's disk, and what the other control planes have published.
     pub(crate) async fn read(host: &Host, client: &Client) -> Result<Self> {
         let bucket = host.cluster.config.backup.s3.as_ref().map(|s3| s3.url.0.to_string());
-        let mut directory = Self { bucket, now: Timestamp::now(), ..Self::default() };
+        let repository = host.cluster.config.backup.restic.as_ref().map(|restic| restic.repository.clone());
+        let checks = Checks { repository, ..Checks::default() };
+        let mut directory = Self { bucket, checks, now: Timestamp::now(), ..Self::default() };
 
         for name in host.cluster.control_planes.iter().map(|machine| &machine.name) {
             let mut holdings = Holdings::read(client, name).await;
             let is_own = *name == host.machine.name;
             if is_own {
-                let failure = holdings.ok().and_then(|published| published.failure);
+                let Holdings { failure, check, .. } = holdings.unwrap_or_default();
                 let host = host.clone();
-                let scan = detached(move || Ok(Holdings { failure, ..Holdings::scan(&host)? }));
+                let scan = detached(move || Ok(Holdings { failure, check, ..Holdings::scan(&host)? }));
                 let hung = |_| Err(anyhow!("its backup directory does not respond"));
                 holdings = timeout(SCAN_TIMEOUT, scan).await.unwrap_or_else(hung);
             }
@@ -93,11 +99,11 @@ impl Directory {
     /// A directory of one archive, which the user has brought from elsewhere.
     pub(crate) fn of_archive(host: &Host, archive: &Archive) -> Result<Self> {
         let name = Name::new(host, archive.manifest.created, &archive.manifest.reason)?;
-        let stored = Stored {
-            hosts: vec![host.machine.name.clone()],
-            is_remote: true,
-            ..Stored::new(Index::of(archive, &entries(archive)?)?)
-        };
+        let mut index = Index::of(archive, &entries(archive)?)?;
+        // The user may have brought a lost host's repository too.
+        index.copies.iter_mut().for_each(|copy| copy.snapshot = None);
+
+        let stored = Stored { hosts: vec![host.machine.name.clone()], is_remote: true, ..Stored::new(index) };
         Ok(Self { archives: [(name, stored)].into(), now: Timestamp::now(), ..Self::default() })
     }
 
@@ -125,10 +131,15 @@ impl Directory {
         let is_elsewhere = |Stored { hosts, is_in_bucket, is_remote, .. }: &Stored| {
             *is_in_bucket || *is_remote || hosts.iter().any(|host| volume.node() != Some(host))
         };
+        let has_data_elsewhere = |copy: &&VolumeCopy| {
+            let holder = copy.snapshot.as_ref().and_then(|snapshot| snapshot.host.as_ref());
+            !self.checks.is_missing(copy)
+                && holder.is_none_or(|holder| self.up.contains(holder) && volume.node() != Some(holder))
+        };
         let archives =
             self.archives.iter().filter(|(_, stored)| stored.is_available() && is_elsewhere(stored));
         let copies = archives.filter_map(|(archive, stored)| {
-            let copy = stored.copy(volume)?;
+            let copy = stored.copy(volume).filter(has_data_elsewhere)?;
             Some(((archive, copy), copy.provenance(archive)))
         });
 
@@ -185,6 +196,8 @@ impl Directory {
     /// Adds a control plane's archives. Of one that is down, only what it has uploaded counts.
     pub(super) fn add(&mut self, node: &str, is_up: bool, holdings: Holdings) {
         self.failures.extend(holdings.failure.filter(|_| is_up).map(|why| (node.to_owned(), why)));
+        self.up.extend(is_up.then(|| node.to_owned()));
+        self.checks.add(node, holdings.check);
 
         for (file, index) in holdings.archives {
             let Some(name) = Name::parse(&file) else { continue };
@@ -204,11 +217,11 @@ impl Stored {
         Self { index, hosts: Vec::new(), is_in_bucket: false, is_remote: false, positions }
     }
 
-    fn copy(&self, volume: &Volume) -> Option<&VolumeCopy> {
+    pub(super) fn copy(&self, volume: &Volume) -> Option<&VolumeCopy> {
         Some(&self.index.copies[*self.positions.get(volume.name())?])
     }
 
-    fn is_available(&self) -> bool {
+    pub(super) fn is_available(&self) -> bool {
         self.is_in_bucket || !self.hosts.is_empty()
     }
 }

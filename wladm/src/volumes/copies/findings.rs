@@ -39,6 +39,10 @@ impl Directory {
         }
 
         let mut warnings = Vec::from_iter((!unsaved.is_empty()).then(|| no_copy(cluster, &unsaved)));
+        if unsaved.iter().any(|volume| self.has_snapshot_on_own_host(volume)) {
+            "put backup.restic.repository in S3, or on a network filesystem"
+                .clone_into(&mut warnings[0].remedy);
+        }
         if !skipped.is_empty() {
             warnings.push(Failure::new(
                 "VolumeBackupSkipped",

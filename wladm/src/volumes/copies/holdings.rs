@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::index::Index;
 use super::local;
+use super::snapshots::Check;
 use crate::backups::catalog;
 use crate::cluster::{NAMESPACE, record};
 use crate::format::Format;
@@ -35,6 +36,9 @@ pub(crate) struct Holdings {
     pub is_remote: bool,
     /// Why the host lacks an archive that it should mirror.
     pub failure: Option<String>,
+    /// The host's last check of the restic repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<Check>,
 }
 
 impl Holdings {
@@ -46,13 +50,19 @@ impl Holdings {
         );
 
         let is_remote = !archives.is_empty() && mounts::outlasts_host(&catalog::directory(host));
-        Ok(Self { archives, is_remote, failure: None })
+        Ok(Self { archives, is_remote, ..Self::default() })
     }
 
     /// What the control plane `node` has last published.
     pub(super) async fn read(client: &Client, node: &str) -> Result<Self> {
         let map = client.api::<ConfigMap>().get(&key(node)).await?;
         map.map_or_else(|| Ok(Self::default()), |map| Self::decode(&map))
+    }
+
+    /// The check that `node` has last published. Damaged holdings have none, so that they can be replaced.
+    pub(crate) async fn last_check(client: &Client, node: &str) -> Result<Option<Check>> {
+        let map = client.api::<ConfigMap>().get(&key(node)).await?;
+        Ok(map.and_then(|map| Self::decode(&map).ok()?.check))
     }
 
     /// Stores the holdings of `node`, if they have changed. Its Node owns them, so they leave the cluster with it.

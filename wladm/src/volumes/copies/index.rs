@@ -13,6 +13,7 @@ use crate::files;
 use crate::format::Format;
 use crate::volumes::backup::{Consistency, Entry};
 use crate::volumes::history::{History, Provenance};
+use crate::volumes::restic::Snapshot;
 
 pub(super) const FORMAT: Format = Format { name: "archive index", version: 1 };
 pub(super) const SUFFIX: &str = ".index";
@@ -46,6 +47,9 @@ pub(crate) struct VolumeCopy {
     /// Whether a restore had rolled `history` back, and the disks were not compared yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unverified: bool,
+    /// Where the data is, if not in the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Snapshot>,
 }
 
 impl Index {
@@ -58,6 +62,7 @@ impl Index {
                 group: entry.copy()?.group.clone(),
                 history: Some(entry.volume().history()),
                 unverified: entry.volume().awaits_verification(),
+                snapshot: entry.snapshot().cloned(),
             })
         };
         Ok(Self {
@@ -97,6 +102,7 @@ impl Index {
             group: copy.group.clone(),
             history: copy.history.clone(),
             unverified: copy.unverified,
+            snapshot: copy.snapshot.clone(),
         };
         Self { copies: self.copies.iter().map(redact).collect(), ..self.clone() }
     }

@@ -100,6 +100,11 @@ pub(crate) fn prune(host: &Host, retention: &Retention, spared: Option<&Name>) -
     [top, mirror].iter().try_for_each(|directory| remove_orphaned_indexes(directory))
 }
 
+/// The names of all archives with volumes, with or without an index.
+pub(super) fn names(host: &Host) -> Result<Vec<Name>> {
+    Ok(all(host)?.into_iter().map(|archive| archive.name).collect())
+}
+
 fn all(host: &Host) -> Result<Vec<LocalArchive>> {
     let mut archives = Vec::new();
     for directory in directories(host) {

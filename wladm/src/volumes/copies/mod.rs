@@ -7,6 +7,7 @@
 pub(crate) mod bucket;
 pub(crate) mod local;
 pub(crate) mod mirror;
+pub(crate) mod repository;
 
 mod directory;
 mod findings;
@@ -14,6 +15,7 @@ mod holdings;
 mod index;
 mod orphans;
 mod retention;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -21,3 +23,4 @@ pub(crate) use self::directory::{Directory, Located};
 pub(crate) use self::holdings::Holdings;
 pub(crate) use self::index::Index;
 pub(crate) use self::retention::Retention;
+pub(crate) use self::snapshots::Check;

@@ -1,5 +1,6 @@
 //! Decides which scheduled archives with volumes stay: the newest few, and those that a recovery would choose.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
+use super::directory::Directory;
 use super::index::{Index, VolumeCopy, digest};
+use super::snapshots::Checks;
 use crate::backups::catalog::{INCOMPLETE, Name};
 use crate::volumes::history::History;
 use crate::volumes::model::Volume;
@@ -30,6 +33,7 @@ pub(crate) struct Retention {
     pub(super) volumes: BTreeMap<String, Timestamp>,
     /// The histories of those volumes that have one.
     pub(super) histories: BTreeMap<String, History>,
+    pub(super) checks: Checks,
 }
 
 /// A copy for whose sake an archive is wanted.
@@ -73,7 +77,12 @@ impl Retention {
         histories.retain(|_, history| !history.is_empty());
 
         let volumes = volumes.iter().map(|volume| (volume.name().to_owned(), since(volume))).collect();
-        Ok(Self { keep, now: Timestamp::now(), claims, volumes, histories })
+        Ok(Self { keep, now: Timestamp::now(), claims, volumes, histories, checks: Checks::default() })
+    }
+
+    /// Adds what is known of the restic repository. Whoever deletes archives needs that.
+    pub(crate) fn with_checks(self, directory: &Directory) -> Self {
+        Self { checks: directory.checks.clone(), ..self }
     }
 
     /// The archives that stay. One without an index may have any volume.
@@ -83,8 +92,20 @@ impl Retention {
         &self,
         archives: impl IntoIterator<Item = (&'a Name, Option<&'a Index>)>,
     ) -> BTreeSet<&'a Name> {
-        let Kept { common, pinned } = self.decide(archives);
-        common.into_iter().chain(pinned.into_values().flatten()).collect()
+        let archives =
+            archives.into_iter().map(|(name, index)| (name, index.map(|index| self.checks.present(index))));
+        let archives = Vec::from_iter(archives);
+
+        // Until its snapshots are known to be whole, an archive neither expires nor displaces another.
+        let is_unverified = |(name, index): &(&Name, Option<Cow<'_, Index>>)| {
+            index.as_ref().is_some_and(|index| self.checks.is_unverified(name, &index.copies))
+        };
+        let verified = archives.iter().filter(|archive| !is_unverified(archive));
+        let Kept { common, pinned } = self.decide(verified.map(|(name, index)| (*name, index.as_deref())));
+        let kept = BTreeSet::from_iter(common.into_iter().chain(pinned.into_values().flatten()));
+
+        let kept = archives.iter().filter(|archive| is_unverified(archive) || kept.contains(archive.0));
+        kept.map(|(name, _)| *name).collect()
     }
 
     /// The namespaces whose last copies keep more archives than their share, each with the size of those.
@@ -296,6 +317,7 @@ mod tests {
             claims: all.iter().map(|copy| (digest(&copy.claim), namespace(copy))).collect(),
             volumes: all.iter().map(|copy| (copy.volume.clone(), Timestamp::MIN)).collect(),
             histories: BTreeMap::new(),
+            checks: Checks::default(),
         };
         (retention, archives)
     }

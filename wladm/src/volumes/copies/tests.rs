@@ -41,14 +41,14 @@ fn restored_on(number: usize) -> Ancestry {
     Ancestry { start: Some(day(number).as_second()), ancestors: Vec::new() }
 }
 
-fn day(number: usize) -> Timestamp {
+pub(super) fn day(number: usize) -> Timestamp {
     Timestamp::from_second(1_600_000_000 + 86_400 * i64::try_from(number).unwrap()).unwrap()
 }
 
 /// An encrypted archive that `host` wrote on a day. A word such as `db1` is a consistent copy of the first volume of the
 /// claim `db`, and `db1?` one that may be inconsistent. `incomplete` and `unindexed` describe the archive, and with
 /// `together` one pod used all its volumes.
-fn archive(host: &Host, number: usize, words: &str) -> (Name, Option<Index>) {
+pub(super) fn archive(host: &Host, number: usize, words: &str) -> (Name, Option<Index>) {
     let reason = if words.contains("incomplete") { "scheduled-incomplete" } else { "scheduled-volumes" };
     let name = Name::new(host, day(number), reason).unwrap();
 
@@ -62,6 +62,7 @@ fn archive(host: &Host, number: usize, words: &str) -> (Name, Option<Index>) {
         group: words.contains("together").then(|| "pvc-db1".to_owned()),
         history: Some(History::default()),
         unverified: false,
+        snapshot: None,
     };
     let index = Index {
         cluster_id: name.cluster_id.clone().unwrap(),
@@ -81,7 +82,7 @@ fn plant(host: &Host, number: usize, words: &str) -> Name {
 }
 
 /// `existing` has a word such as `db1` for a bound claim, and `db` for one without a volume.
-fn retention(keep: usize, existing: &str) -> Retention {
+pub(super) fn retention(keep: usize, existing: &str) -> Retention {
     let claim = |word: &str| digest(&format!("default/{}", word.trim_end_matches(char::is_numeric)));
     let bound = existing.split(' ').filter(|word| word.contains(char::is_numeric));
     Retention {
@@ -90,11 +91,12 @@ fn retention(keep: usize, existing: &str) -> Retention {
         claims: existing.split(' ').map(|word| (claim(word), "default".to_owned())).collect(),
         volumes: bound.map(|word| (format!("pvc-{word}"), day(0))).collect(),
         histories: Default::default(),
+        checks: Default::default(),
     }
 }
 
 /// The volume `db1`, on `node`.
-fn database(node: &str) -> Volume {
+pub(super) fn database(node: &str) -> Volume {
     let mut volume = Volume::example(Path::new("/v"));
     volume.0["metadata"]["name"] = "pvc-db1".into();
     volume.0["metadata"]["annotations"]["local.windlass.dev/node"] = node.into();

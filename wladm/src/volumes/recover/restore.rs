@@ -21,6 +21,7 @@ use crate::volumes::journal::Journal;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
 use crate::volumes::model::Volume;
 use crate::volumes::objects::{self, current_claim};
+use crate::volumes::restic;
 use crate::volumes::transfer::tree::Stats;
 use crate::volumes::transfer::{Request, Restored, Transfers, Upload};
 
@@ -100,7 +101,16 @@ fn restore(
         bail!("{objection}. To use the archive's data instead, add {flags}");
     }
 
-    let Restored { path, replaced } = delivery.send(data)?;
+    let Restored { path, replaced } = match entry.snapshot() {
+        None => delivery.send(data)?,
+        Some(_) => {
+            // The node would not wait for restic, and was only asked whether it needs the data.
+            _ = delivery.send(&mut io::empty());
+            let mut stream = restic::fetch(transfers, entry)?.context("it has no snapshot")?;
+            let delivery = Delivery::offer(transfers, entry, &volume, node, args.overwrite)?;
+            delivery.context("its node has data for it now")?.send(&mut stream)?
+        }
+    };
     runtime.block_on(Journal::abandon_deferred(&client, &volume))?;
     let mut result = format!("restored on {node}");
     if needs_object {

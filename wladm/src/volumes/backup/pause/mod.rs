@@ -267,6 +267,7 @@ impl Pause {
             method: self.methods.get(volume.name()).copied().unwrap_or_default(),
             problem: self.problems.first().map(reason),
             group: (group.len() > 1).then(|| group[0].name().to_owned()),
+            snapshot: None,
         }
     }
 

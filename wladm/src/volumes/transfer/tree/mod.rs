@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use digest::Digest;
 pub(crate) use pack::pack;
 pub(crate) use reader::verify;
-pub(crate) use unpack::unpack;
+pub(crate) use unpack::{unpack, unpack_counting};
 pub(crate) use untar::untar;
 pub(crate) use walk::TIMESTAMP_LAG;
 

@@ -15,19 +15,23 @@ use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 
 use super::reader::Reader;
-use super::{Inode, Record, pinned, xattr};
+use super::{Inode, Record, Stats, pinned, xattr};
 use crate::backups::space;
 
 /// Creates the tree in `staging`, an empty directory that only this process uses, and returns its root. The caller
 /// moves that away and removes `staging`, which also has a link to each inode with several names.
 pub(crate) fn unpack(input: &mut dyn Read, staging: &Path) -> Result<PathBuf> {
+    Ok(unpack_counting(input, staging)?.0)
+}
+
+/// As [`unpack`], and also returns the tree's size.
+pub(crate) fn unpack_counting(input: &mut dyn Read, staging: &Path) -> Result<(PathBuf, Stats)> {
     let root = staging.join("root");
     let mut unpacker = Unpacker { input: Reader::new(input), staging, disk: File::open(staging)? };
     let Record::Inode(inode) = unpacker.input.record()? else { unreachable!("the reader rejects this") };
 
     unpacker.inode(&root, &inode)?;
-    unpacker.input.finish()?;
-    Ok(root)
+    Ok((root, unpacker.input.finish()?))
 }
 
 struct Unpacker<'a> {
