@@ -214,7 +214,7 @@ impl Recovery {
             return Ok((Directory::of_archive(host, &archive)?, Some(archive)));
         }
 
-        let mut directory = runtime.block_on(Directory::read(host, client))?;
+        let mut directory = runtime.block_on(Directory::read(host, client))?.for_recovery();
         match &host.cluster.config.backup.s3 {
             Some(s3) => {
                 let list = async {

@@ -37,6 +37,8 @@ pub(crate) struct Directory {
     pub(super) checks: Checks,
     /// The control planes that are up.
     pub(super) up: Vec<String>,
+    /// Whether a copy counts that only its volume's own host has.
+    pub(super) counts_own_host: bool,
     pub(super) now: Timestamp,
 }
 
@@ -107,6 +109,11 @@ impl Directory {
         Ok(Self { archives: [(name, stored)].into(), now: Timestamp::now(), ..Self::default() })
     }
 
+    /// Counts the copies on a volume's own host too. A host that is up may have lost only its data disk.
+    pub(crate) fn for_recovery(self) -> Self {
+        Self { counts_own_host: true, ..self }
+    }
+
     /// Forgets all other archives.
     pub(crate) fn restrict_to(&mut self, name: &Name) -> Result<()> {
         ensure!(self.archive(name).is_some(), "no control plane that is up, and no bucket, has {name}");
@@ -126,15 +133,17 @@ impl Directory {
         volume.history().caught_up_with(&newest.unwrap_or_default())
     }
 
-    /// The copies of a volume that can be read now and outlast its host, the best first.
+    /// The copies of a volume that can be read now, the best first. Except [for a recovery](Self::for_recovery), they must
+    /// outlast its host.
     pub(crate) fn recoverable(&self, volume: &Volume) -> Vec<Located<'_>> {
+        let counts = |holder: &String| self.counts_own_host || volume.node() != Some(holder);
         let is_elsewhere = |Stored { hosts, is_in_bucket, is_remote, .. }: &Stored| {
-            *is_in_bucket || *is_remote || hosts.iter().any(|host| volume.node() != Some(host))
+            *is_in_bucket || *is_remote || hosts.iter().any(counts)
         };
         let has_data_elsewhere = |copy: &&VolumeCopy| {
             let holder = copy.snapshot.as_ref().and_then(|snapshot| snapshot.host.as_ref());
             !self.checks.is_missing(copy)
-                && holder.is_none_or(|holder| self.up.contains(holder) && volume.node() != Some(holder))
+                && holder.is_none_or(|holder| self.up.contains(holder) && counts(holder))
         };
         let archives =
             self.archives.iter().filter(|(_, stored)| stored.is_available() && is_elsewhere(stored));

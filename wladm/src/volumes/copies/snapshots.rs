@@ -423,6 +423,7 @@ mod tests {
                 warnings.iter().any(|warning| warning.remedy.contains("backup.restic")),
                 node == "cp1"
             );
+            assert_eq!(directory.for_recovery().best(&database(node)).is_some(), holder != Some("cp2"));
         }
     }
 

@@ -250,6 +250,8 @@ fn a_second_control_plane_mirrors_what_retention_keeps() {
         plant(&first, number, words);
     }
     assert!(directory(&[&first, &second]).best(&database("cp1")).is_none(), "it would die with its host");
+    let in_place = directory(&[&first, &second]).for_recovery();
+    assert_eq!(in_place.best(&database("cp1")).unwrap().archive.created, day(2));
 
     mirror_from(&second, &first, &retention).unwrap();
     assert_eq!(days(&second), [2, 3]);
