@@ -56,11 +56,6 @@ impl Plan {
     pub(super) fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.groups.iter().flatten().filter(|volume| volume.node().is_some())
     }
-
-    /// Whether more than one namespace has local volumes.
-    pub(super) fn is_shared(&self) -> bool {
-        self.volumes().next().map(owner) != self.volumes().last().map(owner)
-    }
 }
 
 impl Shares {

@@ -55,7 +55,7 @@ pub(crate) async fn create(source: Source, reason: &str, output: Option<&Path>) 
             }
 
             let mut sink = Sections::new(&source.transfers.host, &plan, &directory, out, file)?;
-            if let Some(keep) = keep.filter(|_| plan.is_shared()) {
+            if let Some(keep) = keep {
                 sink.leave_room_for_successors(&source.transfers, &plan, keep)?;
             }
 
@@ -88,6 +88,8 @@ struct Sections<'a> {
     reserve: Reserve,
     /// In bytes.
     shares: Shares,
+    /// The most bytes that one copy may have.
+    volume_limit: u64,
     /// The namespaces that get no space, each with the bytes of the expired archives that stay for its sake.
     overdrawn: BTreeMap<String, u64>,
     received: Option<Spool>,
@@ -104,10 +106,20 @@ impl<'a> Sections<'a> {
         let reserve = Reserve::of(host)?;
         let shares = Shares::new(reserve.spare(file)?, plan.volumes());
         let overdrawn = BTreeMap::new();
-        Ok(Self { host: host.clone(), directory, out, file, reserve, shares, overdrawn, received: None })
+        Ok(Self {
+            host: host.clone(),
+            directory,
+            out,
+            file,
+            reserve,
+            shares,
+            volume_limit: u64::MAX,
+            overdrawn,
+            received: None,
+        })
     }
 
-    /// Keeps one namespace from taking the space that the others need for their next copies. Blocks.
+    /// Keeps this archive from taking the space that the next copies need. Blocks.
     fn leave_room_for_successors(&mut self, transfers: &Transfers, plan: &Plan, keep: usize) -> Result<()> {
         let held = Holdings::scan(&self.host)?.archives.into_iter();
         let mut archives =
@@ -117,6 +129,8 @@ impl<'a> Sections<'a> {
         let spare = self.reserve.spare(self.file)?;
         let used = archives.values().map(|index| index.bytes).sum();
         self.shares = Shares::new(scheduled_limit(spare, used, keep), plan.volumes());
+        // The spool takes the space of one more copy.
+        self.volume_limit = scheduled_limit(spare, used, keep.saturating_add(1));
 
         // No last copy is deleted, so only the lack of new ones keeps a namespace from pinning ever more archives.
         let retention = transfers.runtime.block_on(Retention::read(&transfers.client, keep))?;
@@ -138,7 +152,8 @@ impl Sink for Sections<'_> {
         }
 
         // For a moment, the copy is both in the spool and in the archive.
-        let limit = self.shares.available(volume).min(self.reserve.spare(self.file)? / 2);
+        let limit =
+            self.shares.available(volume).min(self.volume_limit).min(self.reserve.spare(self.file)? / 2);
         let filled =
             Spool::fill(self.directory, &self.host.cluster.config.backup, &self.reserve, limit, tree);
         Ok(filled.context("cannot write a temporary file")?.map(|(spool, stats)| {
