@@ -34,7 +34,7 @@ install_test_tools() {
   install_packages age apache2-utils bind9-libs buildah chromium-headless-shell containerd containernetworking-plugins \
     dbus-daemon debian-archive-keyring dnsmasq-base docker-registry e2fsprogs etcd-client etcd-server ethtool \
     fonts-liberation iproute2 iptables kmod netbase nftables openssh-client openssl pebble procps python3-dbus python3-gi \
-    redis-tools restic rsync runc strace tinyproxy-bin uidmap valgrind wireguard-go wireguard-tools xz-utils
+    redis-tools restic rsync runc strace tinyproxy-bin uidmap valgrind wireguard-go wireguard-tools xfsprogs xz-utils
   # A newer buildah only recommends its network backend, but builds nothing without it.
   is_debian_12 || deploy/install-packages netavark
   link_busybox "$cache/bin"

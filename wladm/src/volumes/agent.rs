@@ -16,10 +16,12 @@ use tokio::sync::watch::{Sender, channel};
 use tracing::{info, warn};
 
 use super::backup::pause::{hold, runner};
+use super::backup::staging;
 use super::demand::Demand;
 use super::layout::{self, Destination};
 use super::location::reporter;
 use super::model::Volume;
+use super::transfer::tree::Stats;
 use super::transfer::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
 use super::transfer::{self, Connection, INVITATION, Request, respond};
 use crate::backups::blocking::detached;
@@ -27,7 +29,7 @@ use crate::cluster::watch::next_change;
 use crate::node::host::Host;
 use crate::task::{HostWatch, spawn_restarting};
 
-/// A backup that runs hooks takes two.
+/// A backup that pauses pods takes two.
 const MAX_TRANSFERS: usize = 8;
 
 static TRANSFERS: Semaphore = Semaphore::const_new(MAX_TRANSFERS);
@@ -52,6 +54,13 @@ pub(crate) fn spawn(client: &Client, current: &HostWatch, others: Protocols, dra
         let current = current.clone();
         move || runner::run_pending(current.clone())
     });
+
+    // The disk may be slow, or hang.
+    let host = current.borrow().clone();
+    drop(detached(move || {
+        staging::remove_abandoned(&host);
+        Ok(())
+    }));
 
     let (client, current) = (client.clone(), current.clone());
     spawn_restarting(drain, "volume-transfer", move || {
@@ -96,9 +105,15 @@ async fn watch(client: Client, current: HostWatch, others: Protocols, publish: S
 fn serve(host: &Host, invitation: &str) -> Result<()> {
     let mut connection = transfer::dial(host, invitation)?;
     match read_line(&mut connection)? {
-        Request::Save(volume) => send(&mut connection, &volume, layout::begin_copy(slice::from_ref(&volume))),
+        Request::Save(volume) => save(&mut connection, &volume, layout::begin_copy(slice::from_ref(&volume))),
         Request::Hold(request) => hold::serve(&mut connection, host, request),
-        Request::SaveSince { volume, since } => send(&mut connection, &volume, since),
+        Request::SaveSince { volume, since } => save(&mut connection, &volume, since),
+        Request::Stage(request) => staging::serve(&mut connection, host, request),
+        Request::SaveStaged { id, index } => {
+            let stats = send(&mut connection, |out| staging::read(host, id, index, out))?;
+            info!(stats.bytes, "sent a staging copy for a backup");
+            Ok(())
+        }
         Request::Restore { volume, overwrite, demand } => {
             let destination = Destination::new(host, &volume, overwrite);
             receive(&mut connection, &destination, demand, |data| destination.write(data))
@@ -112,14 +127,18 @@ fn serve(host: &Host, invitation: &str) -> Result<()> {
     }
 }
 
-fn send(connection: &mut Connection, volume: &Volume, since: Timestamp) -> Result<()> {
-    let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(connection.get_mut()));
-    let packed = layout::read(volume, since, &mut chunks);
-    chunks.flush()?;
-    chunks.into_parts().0.finish()?;
-    let stats = respond(connection, packed)?;
+fn save(connection: &mut Connection, volume: &Volume, since: Timestamp) -> Result<()> {
+    let stats = send(connection, |out| layout::read(volume, since, out))?;
     info!(volume = volume.name(), stats.bytes, "sent a volume for a backup");
     Ok(())
+}
+
+fn send(connection: &mut Connection, pack: impl FnOnce(&mut dyn Write) -> Result<Stats>) -> Result<Stats> {
+    let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(connection.get_mut()));
+    let packed = pack(&mut chunks);
+    chunks.flush()?;
+    chunks.into_parts().0.finish()?;
+    respond(connection, packed)
 }
 
 fn receive<T: Debug + Serialize>(

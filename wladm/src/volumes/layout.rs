@@ -41,8 +41,13 @@ pub(super) fn begin_copy(volumes: &[Volume]) -> Timestamp {
     since
 }
 
-/// Writes a volume's tree. A missing directory or an unmounted image is an error, never an empty volume.
+/// Writes a volume's tree.
 pub(super) fn read(volume: &Volume, since: Timestamp, out: &mut dyn Write) -> Result<Stats> {
+    with_root(volume, |root| tree::pack(root, since, out))
+}
+
+/// Calls `copy` with a volume's directory. A missing directory or an unmounted image is an error, never an empty volume.
+pub(super) fn with_root<T>(volume: &Volume, copy: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let path = volume.path();
     ensure_provisioned(path, volume)?;
     // While it is open, the image cannot be unmounted.
@@ -54,11 +59,12 @@ pub(super) fn read(volume: &Volume, since: Timestamp, out: &mut dyn Write) -> Re
         "{} is missing or not mounted: see the kubelet's log",
         image(path).display()
     );
-    let stats = tree::pack(path, since, out)?;
+
+    let copied = copy(path)?;
     let is_same =
         path.metadata().is_ok_and(|after| (after.dev(), after.ino()) == (before.dev(), before.ino()));
     ensure!(is_same, "{} was deleted or replaced during the copy", path.display());
-    Ok(stats)
+    Ok(copied)
 }
 
 /// Where a volume is restored on this node.

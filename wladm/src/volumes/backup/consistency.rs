@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::volumes::restic::Snapshot;
 use crate::volumes::transfer::tree::Stats;
 
+pub(super) const UNSTAGED: &str = "its pods were paused for the whole copy, for lack of a staging copy";
+
 /// Whether a copy can be trusted to start its application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,6 +35,9 @@ pub(crate) struct SavedCopy {
     /// Where the data is, if the section has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Snapshot>,
+    /// Why there was no staging copy, if the pods were therefore paused for the whole copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unstaged: Option<String>,
 }
 
 /// How the volume's pods were kept from writing.
@@ -70,13 +75,14 @@ impl SavedCopy {
 impl fmt::Display for SavedCopy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.consistency(), self.method) {
-            (Consistency::MayBeInconsistent(why), _) => write!(formatter, "may be inconsistent: {why}"),
-            (Consistency::Consistent, Method::Hooks) => formatter.write_str("point-in-time, with hooks"),
+            (Consistency::MayBeInconsistent(why), _) => write!(formatter, "may be inconsistent: {why}")?,
+            (Consistency::Consistent, Method::Hooks) => formatter.write_str("point-in-time, with hooks")?,
             (Consistency::Consistent, Method::Stop) => {
-                formatter.write_str("point-in-time, with pods stopped")
+                formatter.write_str("point-in-time, with pods stopped")?
             }
-            (Consistency::Consistent, Method::Live) => formatter.write_str("point-in-time"),
+            (Consistency::Consistent, Method::Live) => formatter.write_str("point-in-time")?,
         }
+        self.unstaged.iter().try_for_each(|why| write!(formatter, "; {UNSTAGED}: {why}"))
     }
 }
 

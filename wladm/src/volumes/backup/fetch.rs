@@ -14,6 +14,7 @@ use tracing::warn;
 use super::consistency::SavedCopy;
 use super::pause::{Pause, Pauser, PodStopper};
 use super::plan::{Plan, Shares, owner};
+use super::staging::{Staged, Staging};
 use super::{Outcome, events};
 use crate::terminal::excerpt;
 use crate::volumes::model::Volume;
@@ -24,6 +25,8 @@ use crate::volumes::transfer::{Connection, Request, Transfers, response};
 
 /// How much may follow a tree's end, or the place where it is malformed, before the agent's response.
 const MAX_TRAILING_BYTES: u64 = 1 << 20;
+/// Each pass of a staging copy may take this part of its volume's time. The rest suffices to copy without one.
+const STAGING_TIME_DIVISOR: u32 = 3;
 
 /// Where a backup gets the volumes.
 pub(crate) struct Source {
@@ -117,18 +120,26 @@ impl Source {
         sink: &mut dyn Sink,
     ) -> Result<Vec<(String, Option<Cause>)>> {
         let mut causes = Vec::new();
-        let mut pause = self.pauser.begin(&self.transfers, group);
+        let (mut pause, staged) = self.pause(group, times);
 
         for (index, volume) in group.iter().enumerate() {
-            let fetch = |_| times.spend(volume, |limit| self.fetch(volume, &pause, limit, sink));
+            let (request, changed) = match (&staged, pause.since()) {
+                (Some(staged), _) => staged.copy(index),
+                (None, Some(since)) => (Request::SaveSince { volume: volume.clone(), since }, 0),
+                (None, None) => (Request::Save(volume.clone()), 0),
+            };
+            let fetch = |_| times.spend(volume, |limit| self.fetch(volume, &request, &pause, limit, sink));
             let fetched = volume.node().map(fetch).transpose()?;
 
             // The last copy of a group can still record a failed post hook.
-            if index + 1 == group.len() {
+            if staged.is_none() && index + 1 == group.len() {
                 self.pauser.end(&self.transfers, group, &mut pause);
             }
 
-            let mut copy = fetched.map(|fetched| fetched.map(|stats| pause.record(volume, group, stats)));
+            let record = |stats: Stats| {
+                pause.record(volume, group, Stats { changed: stats.changed.max(changed), ..stats })
+            };
+            let mut copy = fetched.map(|fetched| fetched.map(record));
             if let Some(Ok(saved)) = &mut copy
                 && let Err(unsaved) = sink.keep(volume, saved, &|| pause.progress())?
             {
@@ -153,17 +164,43 @@ impl Source {
         Ok(causes)
     }
 
-    fn fetch(&self, volume: &Volume, pause: &Pause, limit: Duration, sink: &mut dyn Sink) -> Result<Fetched> {
+    /// Pauses the group's pods, as far as they ask for that. With staging copies, they have resumed on return.
+    fn pause(&mut self, group: &[Volume], times: &mut NodeTimes<'_>) -> (Pause, Option<Staged>) {
+        let transfers = &self.transfers;
+        let first = &group[0];
+        let is_wanted = transfers.runtime.block_on(self.pauser.would_pause(&transfers.client, group));
+        let node =
+            first.node().filter(|node| is_wanted && group.iter().all(|volume| volume.node() == Some(node)));
+        let Some(node) = node else { return (self.pauser.begin(transfers, group), None) };
+
+        let staging =
+            times.spend(first, |limit| Staging::begin(transfers, node, group, limit / STAGING_TIME_DIVISOR));
+        let mut pause = self.pauser.begin(transfers, group);
+        let staged = times.spend(first, |limit| {
+            staging?.update(group.len(), pause.since(), limit / STAGING_TIME_DIVISOR, &|| pause.progress())
+        });
+
+        match &staged {
+            Ok(_) => self.pauser.end(transfers, group, &mut pause),
+            Err(error) => pause.lacks_staging(error),
+        }
+        (pause, staged.ok())
+    }
+
+    fn fetch(
+        &self,
+        volume: &Volume,
+        request: &Request,
+        pause: &Pause,
+        limit: Duration,
+        sink: &mut dyn Sink,
+    ) -> Result<Fetched> {
         let node = volume.node().unwrap_or_default();
         if limit.is_zero() {
             return Ok(Err(out_of_time(limit)));
         }
 
-        let request = match pause.since() {
-            Some(since) => Request::SaveSince { volume: volume.clone(), since },
-            None => Request::Save(volume.clone()),
-        };
-        match self.transfers.request(node, &request, limit) {
+        match self.transfers.request(node, request, limit) {
             Ok(connection) => receive(connection, volume, limit, &|| pause.progress(), sink),
             Err(error) => Ok(Err(Unsaved { cause: Cause::Node, error })),
         }

@@ -8,6 +8,7 @@ pub(crate) mod stop;
 pub(crate) mod stranded;
 
 pub(super) mod pause;
+pub(super) mod staging;
 
 mod consistency;
 mod events;
@@ -17,6 +18,8 @@ mod resumption;
 mod save;
 mod snapshots;
 mod spool;
+#[cfg(test)]
+mod testing;
 
 use std::io::{BufRead, Read};
 

@@ -185,6 +185,8 @@ async fn connect(host: &Host, addresses: &[SocketAddr], invitation: &str) -> Res
     let handshake = async |address: SocketAddr| {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
+        // A staging copy stays for as long as its connection, which may be silent for hours.
+        process::keep_alive(&socket)?;
         // The name by which the kubelet verifies API servers, and which no node's certificate can have.
         connector.connect(LOCAL_API.ip().into(), socket).await
     };

@@ -30,6 +30,7 @@ use self::socket::Socket;
 pub(super) use self::upload::Upload;
 use self::wire::{read_line, write_line};
 use super::backup::pause::hold::HoldRequest;
+use super::backup::staging::StageRequest;
 use super::demand::Demand;
 use super::import::Format;
 use super::model::Volume;
@@ -57,6 +58,10 @@ pub(super) enum Request {
     Hold(HoldRequest),
     /// As `Save`, but a file counts as changed from an instant that several volumes share.
     SaveSince { volume: Volume, since: Timestamp },
+    /// The agent makes staging copies, and keeps them until the connection ends. Earlier releases close it at once.
+    Stage(StageRequest),
+    /// As `Save`, for the staging copy of the volume at this position in a `Stage` request.
+    SaveStaged { id: u64, index: usize },
     /// The agent responds whether it takes the data. If so, it reads the chunks and responds with [`Restored`].
     Restore {
         volume: Volume,

@@ -132,6 +132,36 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::volumes::backup::testing::{Disk, shell};
+
+    /// Runs a script in a directory.
+    struct Shell<'a>(&'a Path);
+
+    impl Exec for Shell<'_> {
+        async fn find(&self, _: &str, _: &str) -> Result<Presence> {
+            Ok(Presence::PodGone)
+        }
+
+        async fn exec(&self, _: &str, command: &[String], _: Duration) -> Result<Exit> {
+            let directory = self.0.to_owned();
+            let script = command.concat();
+            detached(move || Ok(Exit { code: 0, stderr: shell(&directory, &script) })).await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_disk_that_a_script_freezes_is_thawed_even_while_the_script_waits_for_it() {
+        let disk = Disk::new("ext4");
+        let thawing = Thawing { runtime: Shell(disk.path()), directories: vec![disk.path().to_owned()] };
+
+        for (script, is_harmless) in
+            [("touch f", true), ("fsfreeze -f .", false), ("fsfreeze -f .; touch g", false)]
+        {
+            let exit = thawing.exec("", &[script.to_owned()], Duration::MAX).await;
+            assert_eq!(exit.is_ok(), is_harmless, "{script}");
+            assert!(!thaw(&thawing.directories), "{script}");
+        }
+    }
 
     #[test]
     fn fsfreeze_is_skipped_only_for_a_directory() {

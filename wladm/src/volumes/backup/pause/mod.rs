@@ -24,7 +24,7 @@ use tracing::warn;
 use self::hold::{Hold, HoldRequest};
 use self::hooks::PodHooks;
 use self::time_shares::TimeShares;
-use super::consistency::{Method, SavedCopy};
+use super::consistency::{Method, SavedCopy, UNSTAGED};
 use super::{events, stop};
 use crate::cluster::eviction;
 use crate::config::BackupConfig;
@@ -76,6 +76,8 @@ pub(super) struct Pause {
     problems: Vec<Problem>,
     /// What the claims' owners should know, although it does not affect the copies.
     warnings: Vec<String>,
+    /// Why the pods stay paused for the whole copy.
+    unstaged: Option<String>,
 }
 
 /// The sorted `volumes` in groups that are each copied as of one instant.
@@ -108,14 +110,31 @@ impl Pauser {
         self.has_paused.clone()
     }
 
+    /// Whether [`Self::begin`] is likely to pause a pod. It reports whatever stands in the way.
+    pub(super) async fn would_pause(&self, client: &Client, group: &[Volume]) -> bool {
+        let Some((namespace, node)) = namespace(&group[0]).zip(group[0].node()) else { return false };
+        let site = self.site(group, &namespace, node);
+        if site.permit(client).await.is_err() {
+            return false;
+        }
+
+        // A pre hook without a post hook has no pause to end.
+        let has_post_hook = |pod: &Pod| {
+            let Ok(Some(mut hooks)) = PodHooks::of(pod, &mut Vec::new()) else { return false };
+            freeze::skip(&mut hooks, pod, group);
+            hooks.post.is_some()
+        };
+        let pods = site.pods(client).await.unwrap_or_default();
+        pods.iter().any(has_post_hook)
+            || !pods.is_empty() && site.asking_for_stop(client).await.is_ok_and(|asking| !asking.is_empty())
+    }
+
     /// Stops the group's pods or runs their pre hooks, as far as they ask for that. Blocks.
     pub(super) fn begin(&mut self, transfers: &Transfers, group: &[Volume]) -> Pause {
         let mut pause = Pause::default();
         let Some((namespace, node)) = namespace(&group[0]).zip(group[0].node()) else { return pause };
         let started = Instant::now();
-        let deadline = started + self.time.remaining(&namespace);
-        let site =
-            Site { group, namespace: &namespace, node, deadline, consistent_copies: self.consistent_copies };
+        let site = self.site(group, &namespace, node);
 
         // If the stop fails, hooks are the next best.
         if let Err(error) = self.stop_pods(transfers, &site, &mut pause) {
@@ -156,6 +175,11 @@ impl Pauser {
         }
 
         self.time.spend(namespace, started.elapsed());
+    }
+
+    fn site<'a>(&self, group: &'a [Volume], namespace: &'a str, node: &'a str) -> Site<'a> {
+        let deadline = Instant::now() + self.time.remaining(namespace);
+        Site { group, namespace, node, deadline, consistent_copies: self.consistent_copies }
     }
 
     fn stop_pods(&mut self, transfers: &Transfers, site: &Site<'_>, pause: &mut Pause) -> Result<()> {
@@ -261,13 +285,22 @@ impl Pause {
 
     /// The record of the copy of a volume in `group`, with the first problem so far.
     pub(super) fn record(&self, volume: &Volume, group: &[Volume], stats: Stats) -> SavedCopy {
-        let reason = |problem: &Problem| excerpt(&problem.reason).chars().take(MAX_REASON_CHARS).collect();
         SavedCopy {
             stats,
             method: self.methods.get(volume.name()).copied().unwrap_or_default(),
-            problem: self.problems.first().map(reason),
+            problem: self.problems.first().map(|problem| shorten(&problem.reason)),
+            unstaged: self.unstaged.clone(),
             group: (group.len() > 1).then(|| group[0].name().to_owned()),
             snapshot: None,
+        }
+    }
+
+    /// Notes why there is no staging copy, if any pod is paused.
+    pub(super) fn lacks_staging(&mut self, error: &anyhow::Error) {
+        if !self.methods.is_empty() {
+            let why = shorten(&format!("{error:#}"));
+            self.warnings.push(format!("{UNSTAGED}: {why}"));
+            self.unstaged = Some(why);
         }
     }
 
@@ -331,6 +364,10 @@ impl Site<'_> {
         ensure!(!remaining.is_zero(), "the namespace has used up its time for hooks and stops");
         Ok(remaining)
     }
+}
+
+fn shorten(reason: &str) -> String {
+    excerpt(reason).chars().take(MAX_REASON_CHARS).collect()
 }
 
 fn namespace(volume: &Volume) -> Option<String> {

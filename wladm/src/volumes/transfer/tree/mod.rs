@@ -6,6 +6,7 @@
 mod digest;
 mod pack;
 mod reader;
+mod stage;
 mod unpack;
 mod untar;
 mod walk;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use digest::Digest;
 pub(crate) use pack::pack;
 pub(crate) use reader::verify;
+pub(crate) use stage::{Meter, pack_stage, stage, update_stage};
 pub(crate) use unpack::{unpack, unpack_counting};
 pub(crate) use untar::untar;
 pub(crate) use walk::TIMESTAMP_LAG;
