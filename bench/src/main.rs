@@ -1,6 +1,7 @@
 //! `windlass-bench`: runs the same load on Windlass and on a peer, in turn on the same machine.
 
 mod api;
+mod backup;
 mod cluster;
 mod contest;
 mod controllers;
@@ -40,6 +41,8 @@ struct Flags {
 enum Subject {
     /// Compare the API server with kube-apiserver, each on its own store.
     Api(api::Flags),
+    /// Measure how long a volume backup pauses a PostgreSQL under load, with a staging copy and without one.
+    Backup(backup::Flags),
     /// Load the whole control plane with simulated nodes: alone, beside upstream's, or beside another release.
     Cluster(cluster::Flags),
     /// Compare the controller manager with kube-controller-manager: from Deployments to pods.
@@ -75,6 +78,7 @@ enum Subject {
 async fn main() -> anyhow::Result<()> {
     match Flags::parse().subject {
         Subject::Api(flags) => api::run(flags).await,
+        Subject::Backup(flags) => backup::run(&flags).await,
         Subject::Cluster(flags) => cluster::run(&flags).await,
         Subject::Controllers(flags) => servers::until_signal(controllers::run(&flags)).await,
         Subject::Failover(flags) => failover::run(&flags).await,

@@ -4,7 +4,7 @@
 //! machine's PostgreSQL.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -16,7 +16,7 @@ use crate::lab::{self, Lab, Measurements};
 
 /// The recovery may take twice the time of unpacking, and this much more.
 const ALLOWANCE_SECONDS: f64 = 30.0;
-const MAX_MEBIBYTES: f64 = 128.0;
+pub(crate) const MAX_MEBIBYTES: f64 = 128.0;
 /// A row has eight MD5 sums as text, which compress to about half.
 const ROWS_PER_MEBIBYTE: u64 = 3456;
 const HOSTS: [&str; 4] = ["cp1", "cp2", "cp3", "worker1"];
@@ -38,9 +38,14 @@ pub(crate) struct Flags {
 
 /// Measures and prints the table. Fails if a round misses a target.
 pub(crate) async fn run(flags: &Flags) -> Result<()> {
-    let is_installed = flags.postgres.starts_with("/usr") && flags.postgres.join("initdb").exists();
-    ensure!(is_installed, "--postgres must be a directory below /usr that has initdb");
+    ensure_postgres(&flags.postgres)?;
     lab::compare(&flags.lab, &std::env::temp_dir(), async |lab| measure(lab, flags)).await
+}
+
+pub(crate) fn ensure_postgres(directory: &Path) -> Result<()> {
+    let is_installed = directory.starts_with("/usr") && directory.join("initdb").exists();
+    ensure!(is_installed, "--postgres must be a directory below /usr that has initdb");
+    Ok(())
 }
 
 fn measure(lab: &Lab, flags: &Flags) -> Result<Measurements> {
@@ -53,7 +58,7 @@ fn measure(lab: &Lab, flags: &Flags) -> Result<Measurements> {
     let rows = flags.mebibytes * ROWS_PER_MEBIBYTE;
     let sums = ["md5(random()::text)"; 8].join(" || ");
     lab.shell("cp1", "for node in cp1 cp2 cp3; do wlctl cordon $node; done")?;
-    lab.shell("cp1", &format!("echo '{}' | wlctl apply --wait -f -", workload(flags)))?;
+    lab.shell("cp1", &format!("echo '{}' | wlctl apply --wait -f -", workload(&flags.postgres)))?;
     lab.shell(
         "cp1",
         "wlctl uncordon cp3; wlctl taint node cp3 node-role.kubernetes.io/control-plane- || true",
@@ -99,7 +104,8 @@ fn measure(lab: &Lab, flags: &Flags) -> Result<Measurements> {
     Ok(measured.map(|(row, value)| (row.to_owned(), value)).into())
 }
 
-fn workload(flags: &Flags) -> serde_json::Value {
+/// The StatefulSet `db`, which runs the PostgreSQL in the directory `postgres` of this machine.
+pub(crate) fn workload(postgres: &Path) -> serde_json::Value {
     let mounts = [
         ("/usr", "/usr"),
         ("/usr/bin", "/bin"),
@@ -123,7 +129,7 @@ fn workload(flags: &Flags) -> serde_json::Value {
         "name": "postgres",
         "image": "windlass.local/pause:1",
         "command": ["/bin/sh", "-ec", script],
-        "env": [{"name": "PGDATA", "value": "/data/postgres"}, {"name": "PATH", "value": format!("{}:/bin", flags.postgres.display())}],
+        "env": [{"name": "PGDATA", "value": "/data/postgres"}, {"name": "PATH", "value": format!("{}:/bin", postgres.display())}],
         "readinessProbe": {"exec": {"command": ["pg_isready", "-h", "127.0.0.1"]}, "periodSeconds": 1},
         "volumeMounts": volume_mounts,
     });
@@ -148,7 +154,7 @@ fn wait(check: impl Fn() -> Result<String>) -> Result<()> {
 }
 
 /// Returns the seconds that `work` takes, and the highest peak of resident memory among the agents and the commands.
-fn sample(agents: &[u32], work: impl FnOnce() -> Result<String> + Send) -> Result<(f64, f64)> {
+pub(crate) fn sample(agents: &[u32], work: impl FnOnce() -> Result<String> + Send) -> Result<(f64, f64)> {
     let is_wladm = |pid: &u32| {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         agents.contains(pid)
