@@ -64,6 +64,11 @@ mod disruptive {
         ns.event("v-db-0", "BackupWarning", "consistent copies are off")?;
         expect_hooks(&ns, "")?;
 
+        ns.shell("db-0", &format!("mkdir -p /v/{}", "d/".repeat(257)))?;
+        expect_copy(&ns, "NOT SAVED: its files exceed a limit")?;
+        ns.event("v-db-0", "BackupFailed", "256 levels")?;
+        ns.shell("db-0", "rm -r /v/d")?;
+
         ns.lab.kubectl(&format!("create {SWITCH} --from-literal consistentCopies=true"))?;
         hooks(&ns)?;
         stops(&ns)?;
@@ -72,7 +77,9 @@ mod disruptive {
 }
 
 fn hooks(ns: &Namespace) -> Result<()> {
-    expect_copy(ns, "point-in-time, with hooks")?;
+    // The pre hook writes to the volume after its staging copy was made.
+    let row = expect_copy(ns, "point-in-time, with hooks")?;
+    ensure!(!row.contains("staging"), "{row}");
     expect_hooks(ns, "pre post")?;
 
     ns.shell("db-0", "touch /v/fail")?;
@@ -94,6 +101,8 @@ fn hooks(ns: &Namespace) -> Result<()> {
         ns.lab.kill("worker1", "agent")
     })?;
     expect_hooks(ns, "post")?;
+    let staged = format!("exec worker1 -- find {} -path */.backup-staging/*", super::local::DIRECTORY);
+    eventually("the staging copy to go", || expect(&ns.lab.wladm(&staged)?, ""))?;
     ns.shell("db-0", "rm /v/wait").map(drop)
 }
 
@@ -131,12 +140,13 @@ fn on_control_plane(script: &str) -> Result<String> {
     call("wladm", &["lab", "exec", "cp1", "--", "sh", "-c", script], "")
 }
 
-/// Takes a backup, and checks the claim's row. Another test's volume may make the command fail.
-fn expect_copy(ns: &Namespace, text: &str) -> Result<()> {
+/// Takes a backup, and checks and returns the claim's row. Another test's volume may make the command fail.
+fn expect_copy(ns: &Namespace, text: &str) -> Result<String> {
     let output = on_control_plane(&format!("({BACKUP}) || true"))?;
     let row = output.lines().find(|line| line.starts_with(&format!("{}/v-db-0 ", ns.name)));
-    ensure!(row.with_context(|| output.clone())?.contains(text), "{text:?} is not in: {output}");
-    Ok(())
+    let row = row.with_context(|| output.clone())?;
+    ensure!(row.contains(text), "{text:?} is not in: {output}");
+    Ok(row.to_owned())
 }
 
 /// Waits for the hooks that have run since the last call.
