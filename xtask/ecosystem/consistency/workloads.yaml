@@ -1,4 +1,4 @@
-# The recipes of docs/operate/consistent-backups.md.
+# The recipes of docs/operate/volume-backup.md and docs/reference/volume-backups.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: postgres-stop}

@@ -57,7 +57,7 @@ impl Directory {
             warnings.push(Failure::new(
                 "VolumeBackupInconsistent",
                 format!("the newest backup of {names} may be inconsistent ({example}{}){kept}", excerpt(why)),
-                "have the schedule run the pods' backup hooks, or stop the pods: see \"Consistent backups\" in the manual",
+                "have the schedule run the pods' backup hooks, or stop the pods: see \"Protect volumes\" in the manual",
             ));
         }
         for (node, why) in &self.failures {
