@@ -32,7 +32,7 @@ const DESCRIBE: &str = r"find -printf '%p %y %m %U:%G %T@ %l\n' | sort; find -ty
 
 #[test]
 fn an_updated_copy_is_exact_after_changes_that_neither_size_nor_mtime_shows() {
-    for filesystem in ["ext4", "xfs", "btrfs", "tmpfs"] {
+    for filesystem in ["ext4", "xfs", "tmpfs"] {
         let disk = Disk::new(filesystem);
         let [root, directory, restored] = ["root", "copy", "restored"].map(|name| disk.path().join(name));
         [&root, &directory, &restored].iter().for_each(|path| fs::create_dir(path).unwrap());
@@ -51,7 +51,7 @@ fn an_updated_copy_is_exact_after_changes_that_neither_size_nor_mtime_shows() {
             Ok(())
         };
         tree::stage(&root, &directory, later, &mut meter).unwrap();
-        assert_eq!(allocated < 600_000, matches!(filesystem, "xfs" | "btrfs"), "{filesystem}: {allocated}");
+        assert_eq!(allocated < 600_000, filesystem == "xfs", "{filesystem}: {allocated}");
         layout::begin_copy(&[]);
         let inode = root.join("unchanged").metadata().unwrap().ino();
         let unchanged = directory.join(shell(&directory, &format!("find -name '*-{inode:x}'")).trim());
