@@ -96,7 +96,10 @@ impl Read for Tee<'_> {
 }
 
 fn too_large(limit: u64) -> Unsaved {
-    let error = anyhow!("it needs more than {}, its share of the backup directory", space::display(limit));
+    let error = anyhow!(
+        "it needs more than {}, its share of the backup directory: add space there, or keep fewer archives",
+        space::display(limit)
+    );
     Unsaved { cause: Cause::Share, error }
 }
 

@@ -9,8 +9,9 @@ use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use nix::errno::Errno;
@@ -21,6 +22,8 @@ use nix::sys::stat::Mode;
 use super::{Inode, MAX_DEPTH, Record, UNSUPPORTED, pinned, xattr};
 
 const MAX_HARD_LINKED_FILES: u32 = 1_000_000;
+/// A pod's lease on a file delays its opening by up to 45 seconds. Many of them would look like a node that has stalled.
+const MAX_LEASE_WAIT: Duration = Duration::from_mins(1);
 /// File timestamps come from a clock that lags by up to one timer tick.
 pub(crate) const TIMESTAMP_LAG: SignedDuration = SignedDuration::from_millis(10);
 
@@ -44,6 +47,7 @@ pub(super) fn walk(root: &Path, start: Timestamp, visitor: &mut dyn Visitor) -> 
         path: root.to_owned(),
         links: HashMap::new(),
         hasher: RandomState::new(),
+        lease_wait: Duration::ZERO,
         changed: 0,
     };
 
@@ -63,6 +67,7 @@ struct Walk<'a> {
     /// million entries within 40 MiB.
     links: HashMap<([u8; 8], u32), u32>,
     hasher: RandomState,
+    lease_wait: Duration,
     changed: u64,
 }
 
@@ -93,8 +98,7 @@ impl Walk<'_> {
             inode.link = Some(link as usize);
         }
 
-        let file =
-            (metadata.is_dir() || metadata.is_file()).then(|| File::open(pinned(handle))).transpose()?;
+        let file = (metadata.is_dir() || metadata.is_file()).then(|| self.open(handle)).transpose()?;
         if let Some(file) = &file {
             inode.xattrs = xattr::read_all(file)?;
         } else if metadata.is_symlink() {
@@ -110,6 +114,25 @@ impl Walk<'_> {
         let after = handle.metadata()?;
         self.changed += u64::from((after.ctime(), after.ctime_nsec()) >= self.start);
         self.visitor.record(&Record::End { size })
+    }
+
+    fn open(&mut self, handle: &File) -> Result<File> {
+        match File::options().read(true).custom_flags(libc::O_NONBLOCK).open(pinned(handle)) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) if error.raw_os_error() == Some(libc::ENOKEY) => {
+                bail!("{UNSUPPORTED}: one is encrypted, and its key is not loaded")
+            }
+            file => return Ok(file?),
+        }
+
+        ensure!(
+            self.lease_wait < MAX_LEASE_WAIT,
+            "{UNSUPPORTED}: a process does not give up its leases on them"
+        );
+        let started = Instant::now();
+        let file = File::open(pinned(handle))?;
+        self.lease_wait += started.elapsed();
+        Ok(file)
     }
 
     fn entries(&mut self, directory: &File, depth: usize) -> Result<()> {

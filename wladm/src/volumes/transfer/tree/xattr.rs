@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use k8s_openapi::ByteString;
 use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr};
 use rustix::io::Errno;
@@ -22,6 +22,7 @@ pub(super) fn read_all(file: &File) -> Result<Vec<(ByteString, ByteString)>> {
     let mut buffer = vec![0u8; MAX_BYTES];
     let names = match flistxattr(file, &mut buffer[..]) {
         Err(Errno::OPNOTSUPP) => Vec::new(),
+        Err(Errno::TOOBIG) => bail!("{UNSUPPORTED}: one has too many extended attributes"),
         length => buffer[..length?].to_vec(),
     };
 
