@@ -115,3 +115,38 @@ fn no_copy(cluster: &ClusterRecord, volumes: &[&Volume]) -> Failure {
         remedy,
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::Holdings;
+    use super::*;
+    use crate::node::host::Host;
+
+    #[test]
+    fn a_volume_that_the_newest_complete_backup_left_out_is_a_warning() {
+        let cluster = Host::example("/nonexistent".as_ref()).cluster;
+        let copy = json!({"volume": "pvc-1", "claim": "default/data", "consistency": "consistent"});
+
+        for (reason, created, expected) in [
+            ("volumes", "2020-01-01T00:00:00Z", &["VolumeBackupSkipped"][..]),
+            ("volumes", "2020-01-03T00:00:00Z", &[]),
+            ("incomplete", "2020-01-01T00:00:00Z", &[]),
+        ] {
+            let holdings: Holdings = serde_json::from_value(json!({"archives": {
+                "c_cp1_20200102T000000.000Z_scheduled-volumes.backup": {"clusterId": "", "bytes": 1, "copies": [copy]},
+                format!("c_cp1_20200103T000000.000Z_scheduled-{reason}.backup"): {"clusterId": "", "bytes": 1, "copies": []},
+            }}))
+            .unwrap();
+            let mut directory = Directory { now: Timestamp::now(), ..Directory::default() };
+            directory.add("cp1", true, holdings);
+            let mut volume = Volume::example("/volumes".as_ref());
+            volume.0["metadata"]["creationTimestamp"] = created.into();
+
+            let warnings = directory.warnings(&cluster, &[volume]);
+            let reasons = Vec::from_iter(warnings.iter().map(|warning| warning.reason.to_string()));
+            assert_eq!(reasons, expected, "{reason} {created}");
+        }
+    }
+}
