@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::Hold;
-use client::{Client, Key};
+use client::{Client, Key, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
@@ -138,9 +138,14 @@ impl BackupStop {
 
         let pods = list().await?;
         Placeholders::create(client, &journal, &pods).await.context("cannot keep their place")?;
-        self.awaited = pods.into_iter().filter(eviction::is_healthy).collect();
+        self.awaited = pods.iter().filter(|pod| eviction::is_healthy(pod)).cloned().collect();
         stranded::announce(client, volumes, &self.awaited).await?;
 
+        let list = async || {
+            let mut present = list().await?;
+            present.retain(|pod| !is_held_replacement(pod, &pods));
+            Ok(present)
+        };
         let text = format!("Stopping the pods of {}", volumes[0].label());
         eviction::stop(
             client,
@@ -151,6 +156,12 @@ impl BackupStop {
         )
         .await
     }
+}
+
+/// Whether a pod has come to the node since the stop of `stopped` began, and waits there. Upstream's scheduler does not
+/// know the hold, and a template may name the node. Evicting such a pod would only bring the next one.
+fn is_held_replacement(pod: &Pod, stopped: &[Pod]) -> bool {
+    matches!(eviction::phase(pod), "Pending" | "") && stopped.iter().all(|old| old.uid() != pod.uid())
 }
 
 /// Ends the stop of a backup that has died, has outlasted its deadline, or has lost its volumes' node.
@@ -284,6 +295,19 @@ async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replacement_that_waits_on_the_node_is_not_evicted() {
+        let pod = |uid: &str, phase: &str| -> Pod {
+            let pod = serde_json::json!({"metadata": {"uid": uid}, "status": {"phase": phase}});
+            api::decode::from_value(&pod).unwrap()
+        };
+        let stopped = [pod("old", "Pending")];
+
+        assert!(is_held_replacement(&pod("new", "Pending"), &stopped));
+        assert!(!is_held_replacement(&pod("new", "Running"), &stopped), "its kubelet does not know the hold");
+        assert!(!is_held_replacement(&stopped[0], &stopped));
+    }
 
     #[test]
     fn only_the_hold_of_a_restore_forbids_a_stop() {
