@@ -279,6 +279,12 @@ impl Recovery {
                 "all its copies have data that was given up since. To use the best, add {flag}"
             ));
         }
+        if self.args.archive.is_none()
+            && let Some(why) = directory.objection(volume, best, &self.loss.nodes)
+        {
+            let flag = command!("--archive {}", best.archive);
+            return Err(format!("{why}. To take an older backup all the same, add {flag}"));
+        }
 
         println!("{}\n  from:   {}", volume.label(), self.describe(best));
         let newer = copies.into_iter().filter(|other| other.archive.created > best.archive.created);

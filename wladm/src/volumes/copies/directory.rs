@@ -48,6 +48,8 @@ pub(crate) struct Stored {
     pub index: Index,
     /// The Ready control planes that hold it.
     pub hosts: Vec<String>,
+    /// The control planes that held it when they went down.
+    pub(super) silent_hosts: Vec<String>,
     pub is_in_bucket: bool,
     /// Whether one of `hosts` has it on a network filesystem.
     pub(super) is_remote: bool,
@@ -163,6 +165,30 @@ impl Directory {
         self.recoverable(volume).first().copied().filter(|located| !located.is_given_up)
     }
 
+    /// Why only the user may choose `best`: a consistent copy may be newer. The archives of `lost` hosts are given up
+    /// with them.
+    pub(crate) fn objection(&self, volume: &Volume, best: Located<'_>, lost: &[String]) -> Option<String> {
+        let history = self.history(volume);
+        let mut later = self.archives.iter().rev().filter(|(name, _)| name.created > best.archive.created);
+        let readable = self.recoverable(volume);
+
+        later.find_map(|(name, stored)| {
+            let copy = stored.copy(volume)?;
+            if copy.doubt().is_some() || history.has_given_up(copy.provenance(name)) {
+                return None;
+            }
+            if readable.iter().any(|located| located.archive == name) {
+                return Some(format!(
+                    "{name} is dated after this host's clock, and may be the newest backup"
+                ));
+            }
+
+            let holder =
+                stored.silent_hosts.iter().find(|host| !lost.contains(host) && !stored.is_available())?;
+            Some(format!("{holder} is down, and has a newer backup in {name}"))
+        })
+    }
+
     /// The best archive with a consistent copy of each of the volumes.
     pub(crate) fn common_archive(&self, volumes: &[Volume]) -> Option<&Name> {
         let consistent = |volume: &Volume| {
@@ -214,7 +240,7 @@ impl Directory {
             let stored = self.archives.entry(name).or_insert_with(|| Stored::new(index));
             stored.is_in_bucket |= is_uploaded;
             stored.is_remote |= is_up && holdings.is_remote;
-            stored.hosts.extend(is_up.then(|| node.to_owned()));
+            if is_up { &mut stored.hosts } else { &mut stored.silent_hosts }.push(node.to_owned());
         }
     }
 }
@@ -223,7 +249,14 @@ impl Stored {
     pub(super) fn new(index: Index) -> Self {
         let positions =
             index.copies.iter().enumerate().map(|(position, copy)| (copy.volume.clone(), position)).collect();
-        Self { index, hosts: Vec::new(), is_in_bucket: false, is_remote: false, positions }
+        Self {
+            index,
+            hosts: Vec::new(),
+            silent_hosts: Vec::new(),
+            is_in_bucket: false,
+            is_remote: false,
+            positions,
+        }
     }
 
     pub(super) fn copy(&self, volume: &Volume) -> Option<&VolumeCopy> {

@@ -479,3 +479,30 @@ fn a_restored_volume_learns_its_history_from_the_newest_verified_copy() {
         assert_eq!(directory(&[&host]).history(&volume), *expected, "day {number}");
     }
 }
+
+#[test]
+fn only_the_user_passes_over_a_newer_consistent_copy() {
+    let (_root, [first, second]) = control_planes();
+    let holdings = |host: &Host, number, words| {
+        let (name, index) = archive(host, number, words);
+        Holdings { archives: [(name.to_string(), index.unwrap())].into(), ..Holdings::default() }
+    };
+
+    for (number, words, is_up, lost, expected) in [
+        (5, "db1", true, "w1", None),
+        (5, "db1", false, "w1", Some("cp2 is down")),
+        (5, "db1", false, "cp2", None),
+        (5, "db1?", false, "w1", None),
+        (1, "db1", false, "w1", None),
+        (20, "db1", true, "w1", Some("this host's clock")),
+    ] {
+        let mut directory = Directory { now: day(10), ..Directory::default() };
+        directory.add("cp1", true, holdings(&first, 2, "db1"));
+        directory.add("cp2", is_up, holdings(&second, number, words));
+
+        let volume = database("w1");
+        let objection = directory.objection(&volume, directory.best(&volume).unwrap(), &[lost.to_owned()]);
+        assert_eq!(objection.is_some(), expected.is_some(), "{number} {words} {is_up} {lost}: {objection:?}");
+        assert!(objection.unwrap_or_default().contains(expected.unwrap_or_default()));
+    }
+}
