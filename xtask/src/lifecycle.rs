@@ -45,7 +45,7 @@ pub(crate) fn run(root: &Path, args: &LifecycleArgs) -> Result<()> {
     let previous = args.previous.as_deref().map(prebuilt).transpose()?;
     let binaries = args.binaries.resolve(root)?;
     let driver = test_executable(root, "whole_cluster", args.driver.as_deref())?;
-    crate::debian::install(root, &["age", "curl", "openssh-client", "rsync"])?;
+    crate::debian::install(root, &["age", "curl", "openssh-client", "restic", "rsync"])?;
     let sshd = crate::debian::sshd(root)?;
     let unpacked = tempfile::tempdir()?;
     let weed = match &args.weed {

@@ -1,6 +1,7 @@
 //! The bucket for a cluster's encrypted backups, and what a command needs to read an archive.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use rand::Rng;
 use serde_json::json;
 
 use super::admin::Admin;
@@ -10,6 +11,8 @@ use crate::disaster::{CREDENTIALS, serve_bucket};
 /// No operation touches this host.
 const BUCKET_HOST: &str = "worker3";
 const SCHEME: &str = "s3://";
+const REPOSITORY: &str = "backups/restic";
+const PASSWORD: &str = "RESTIC_PASSWORD=an-example-not-a-secret";
 
 impl Admin<'_> {
     /// Follows docs/operate/backup.md. The next [`Admin::settle`] applies the file.
@@ -22,6 +25,27 @@ impl Admin<'_> {
 
         self.config["backup"] = json!({ "recipients": [recipient], "s3": serve_bucket(site, BUCKET_HOST)? });
         self.must_apply = true;
+
+        // Release 0.4.0 has no restic.
+        if self.random.random() && !self.is_previous_release {
+            self.add_restic()?;
+        }
+        Ok(())
+    }
+
+    /// Follows docs/operate/restic.md.
+    fn add_restic(&mut self) -> Result<()> {
+        self.hosts.announce("Volumes go to restic");
+        let endpoint = self.endpoint().context("the cluster has no bucket")?;
+        let init =
+            format!("{CREDENTIALS} {PASSWORD} restic --no-cache init --repo 's3:{endpoint}/{REPOSITORY}'");
+        self.hosts.site.shell(BUCKET_HOST, &init)?;
+        self.wlctl(&format!(
+            "-n kube-system create secret generic windlass-backup-restic --from-literal {PASSWORD}"
+        ))?;
+
+        self.config["backup"]["volumes"] = json!({});
+        self.config["backup"]["restic"] = json!({ "repository": format!("{SCHEME}{REPOSITORY}") });
         Ok(())
     }
 
