@@ -175,8 +175,10 @@ impl Directory {
     /// What fails `wladm status`: a check that has failed, and snapshots that are gone.
     pub(crate) fn repository_faults(&self) -> Vec<Failure> {
         let Some(Text(repository)) = &self.checks.repository else { return Vec::new() };
-        // A host that is down cannot withdraw its finding.
-        let results = self.checks.results.iter().filter(|(node, _)| self.up.contains(node));
+        // A host that is down, or has no archive left, makes no check that could withdraw its finding.
+        let results = self.checks.results.iter().filter(|(node, check)| {
+            self.up.contains(node) && self.archives.keys().any(|name| name.created == check.archive)
+        });
         let failed = results.filter_map(|(node, check)| {
             Some(Failure::new(
                 "ResticCheckFailed",
@@ -468,6 +470,8 @@ mod tests {
         file.write_all_at(&[!intact[500]], 500).unwrap();
         let damaged = check(&archives, Some(&first));
         assert_eq!(verdict(&damaged), (2, day(2), "ResticCheckFailed".to_owned()));
+
+        assert!(directory(host, &[], Some(&damaged)).repository_faults().is_empty());
 
         let mut later = directory(host, &archives, None);
         assert_eq!(later.due_check(host, Some(&damaged)), None);
