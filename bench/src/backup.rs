@@ -1,4 +1,5 @@
 //! Measures how long a volume backup pauses a PostgreSQL under pgbench, with a staging copy and without one.
+//! With `--restic`, measures what a second backup stores.
 //!
 //! The pod's hooks suspend the database, and note the time. The volume is on a loop device with the chosen filesystem.
 
@@ -15,6 +16,9 @@ use crate::recovery::{MAX_MEBIBYTES, ensure_postgres, sample, workload};
 const VOLUMES: &str = "/var/lib/windlass/volumes";
 /// The size of pgbench's tables at scale 1.
 const MEBIBYTES_PER_SCALE: u64 = 15;
+const ROWS_PER_SCALE: u64 = 100_000;
+const REPOSITORY: &str = "/var/lib/archives/restic";
+const RESTIC: &str = "RESTIC_PASSWORD=example restic --no-cache --quiet --repo /var/lib/archives/restic";
 /// pgbench changes all of the database's large files in this time.
 const WARM_UP: Duration = Duration::from_secs(10);
 const PRE_HOOK: &str = "cat /proc/uptime >/dev/shm/pause; kill -STOP -1";
@@ -33,6 +37,9 @@ pub(crate) struct Flags {
     /// The volume's filesystem. xfs and btrfs have reflinks.
     #[arg(long, default_value = "ext4", value_parser = ["ext4", "xfs", "btrfs"])]
     filesystem: String,
+    /// Measure the bytes that a second backup stores, after 2% of the rows have changed.
+    #[arg(long)]
+    restic: bool,
     /// The directory of PostgreSQL's binaries, below /usr.
     #[arg(long, default_value = "/usr/lib/postgresql/15/bin")]
     postgres: PathBuf,
@@ -49,7 +56,11 @@ fn measure(lab: &Lab, flags: &Flags) -> Result<Measurements> {
     lab.start_cluster(1, &directory.path().join("kubeconfig"))?;
     start_database(lab, flags)?;
     let agents = [lab.pid("cp1", "agent")?, lab.pid("worker1", "agent")?];
+    if flags.restic {
+        return measure_bytes(lab, flags, &agents);
+    }
 
+    in_pod(lab, "pgbench -h 127.0.0.1 --no-vacuum --client 2 --time 86400 postgres >/dev/null 2>&1 &")?;
     let (staged, staged_memory) = back_up(lab, &agents, true)?;
     let blocked = format!("{VOLUMES}/.backup-staging");
     lab.shell("worker1", &format!("mount -t tmpfs -o ro,X-mount.mkdir tmpfs {blocked}"))?;
@@ -64,6 +75,59 @@ fn measure(lab: &Lab, flags: &Flags) -> Result<Measurements> {
         ("largest wladm process, MiB", memory),
     ];
     Ok(measured.map(|(row, value)| (row.to_owned(), value)).into())
+}
+
+/// Compares wladm's repository with a full archive, and with restic alone on the volume's node.
+fn measure_bytes(lab: &Lab, flags: &Flags, agents: &[u32]) -> Result<Measurements> {
+    create_repositories(lab)?;
+    let mebibytes = |host: &str, path: &str| {
+        let sizes = lab.shell(host, &format!("find {path} -type f -printf '%s\\n'"))?;
+        anyhow::Ok(sizes.lines().map(str::parse::<f64>).sum::<Result<f64, _>>()? / f64::from(1 << 20))
+    };
+    let back_up = || {
+        sql(lab, "checkpoint")?;
+        let (_, memory) = sample(agents, || lab.shell("cp1", "wladm backup --volumes"))?;
+        lab.shell("worker1", &format!("{RESTIC} backup {VOLUMES}/pvc-*"))?;
+
+        ensure!(memory <= MAX_MEBIBYTES, "a wladm process took {memory:.0} MiB");
+        anyhow::Ok([mebibytes("cp1", REPOSITORY)?, mebibytes("worker1", REPOSITORY)?, memory])
+    };
+
+    // Autovacuum would change the files between the two programs' backups.
+    sql(lab, "alter table pgbench_accounts set (autovacuum_enabled = false)")?;
+    let first = back_up()?;
+    let rows = flags.mebibytes.div_ceil(MEBIBYTES_PER_SCALE) * ROWS_PER_SCALE;
+    sql(lab, &format!("update pgbench_accounts set abalance = 1 where aid > {}", rows - rows / 50))?;
+    let second = back_up()?;
+    lab.shell("cp1", "wladm backup --volumes --output /var/lib/archives/full.backup")?;
+
+    let measured = [
+        ("second backup in an archive, MiB", mebibytes("cp1", "/var/lib/archives/full.backup")?),
+        ("second backup in a repository, MiB", second[0] - first[0]),
+        ("second backup by restic alone, MiB", second[1] - first[1]),
+        ("largest wladm process, MiB", first[2].max(second[2])),
+    ];
+    Ok(measured.map(|(row, value)| (row.to_owned(), value)).into())
+}
+
+/// Creates wladm's repository on `cp1`, and one on `worker1` that cuts files into the same chunks.
+fn create_repositories(lab: &Lab) -> Result<()> {
+    lab.shell("cp1", &format!("{RESTIC} init"))?;
+    let empty = lab.shell("cp1", &format!("tar -C {REPOSITORY} -cz . | base64 -w0"))?;
+    lab.shell(
+        "worker1",
+        &format!("mkdir -p {REPOSITORY}; echo {} | base64 -d | tar -C {REPOSITORY} -xz", empty.trim()),
+    )?;
+
+    let secret = "secret generic windlass-backup-restic --from-literal RESTIC_PASSWORD=example";
+    let fields = format!("volumes: {{interval: 720h}}\\n  restic: {{repository: {REPOSITORY}}}");
+    lab.shell("cp1", &format!("wlctl -n kube-system create {secret}"))?;
+    lab.shell("cp1", &format!("wladm config show | sed 's|^backup:|&\\n  {fields}|' >/run/config.yaml"))?;
+    lab.shell("cp1", "wladm config apply --all /run/config.yaml").map(drop)
+}
+
+fn sql(lab: &Lab, statement: &str) -> Result<()> {
+    in_pod(lab, &format!("psql -h 127.0.0.1 -c \"{statement}\" postgres")).map(drop)
 }
 
 fn start_database(lab: &Lab, flags: &Flags) -> Result<()> {
@@ -95,8 +159,7 @@ fn start_database(lab: &Lab, flags: &Flags) -> Result<()> {
     let files =
         format!("head -c {}M /dev/urandom | split -b 1M -a 5 - /data/file-", flags.unchanged_mebibytes);
     let scale = flags.mebibytes.div_ceil(MEBIBYTES_PER_SCALE);
-    in_pod(lab, &format!("{files}; pgbench -h 127.0.0.1 --initialize --quiet --scale {scale} postgres"))?;
-    in_pod(lab, "pgbench -h 127.0.0.1 --no-vacuum --client 2 --time 86400 postgres >/dev/null 2>&1 &")
+    in_pod(lab, &format!("{files}; pgbench -h 127.0.0.1 --initialize --quiet --scale {scale} postgres"))
         .map(drop)
 }
 
