@@ -154,7 +154,14 @@ impl Repository {
     /// Fails unless a backup could begin now. Removes the locks of killed runs, which would be in a user's way too.
     pub(crate) fn probe(&self) -> Result<()> {
         let probe = || {
-            if self.run(&["list", "locks", "--no-lock"], BRIEF)?.output()?.metadata()?.len() > 0 {
+            let locks = self.run(&["list", "locks", "--no-lock"], BRIEF)?;
+            ensure!(
+                !locks.stderr.contains("Is there a repository"),
+                "restic: {}. If the repository is new, create it with `restic init`",
+                locks.summary().trim_end_matches('.')
+            );
+
+            if locks.output()?.metadata()?.len() > 0 {
                 self.remove_stale_locks()?;
                 self.past_locks(LOCK_TIMEOUT, &|| self.run(&["list", "keys"], BRIEF))?.output()?;
             }
@@ -384,10 +391,6 @@ impl Exit {
             _ if self.stderr.contains("wrong password") => {
                 Err(anyhow!("restic: {}. Correct the Secret {NAMESPACE}/{SECRET}", self.summary()))
             }
-            _ if self.stderr.contains("Is there a repository") => Err(anyhow!(
-                "restic: {}. If the repository is new, create it with `restic init`",
-                self.summary().trim_end_matches('.')
-            )),
             _ => Err(anyhow!("restic: {}", self.summary())),
         }
     }
