@@ -24,6 +24,7 @@ pub mod command;
 pub mod commands;
 mod compat;
 pub mod config;
+mod deadline;
 pub mod files;
 pub mod format;
 mod health;

@@ -20,8 +20,6 @@ use crate::metrics;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of calls that create or remove processes, networks or filesystems.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The timeout of an image pull. Upstream has none, but not every runtime ends a pull that has stalled.
-const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The largest response that is accepted; lists can have thousands of containers.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
@@ -130,8 +128,8 @@ runtime! {
     images.list_images(ListImagesRequest) -> ListImagesResponse within |_| READ_TIMEOUT;
     /// One image, or none if it is not present.
     images.image_status(ImageStatusRequest) -> ImageStatusResponse within |_| READ_TIMEOUT;
-    /// Pulls an image.
-    images.pull_image(PullImageRequest) -> PullImageResponse within |_| PULL_TIMEOUT;
+    /// Pulls an image, until the call is cancelled.
+    images.pull_image(PullImageRequest) -> PullImageResponse within |_| Duration::MAX;
     /// Removes an image.
     images.remove_image(RemoveImageRequest) -> RemoveImageResponse within |_| WRITE_TIMEOUT;
     /// How much space images take, and where.

@@ -17,8 +17,9 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
+use process::Backoff;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::events::ContainerEvents;
 use crate::cluster::{Cluster, key_in_namespace};
@@ -40,6 +41,9 @@ pub(crate) use providers::Flags;
 const BACKOFF_STATUS_DELAY: SignedDuration = SignedDuration::from_secs(1);
 /// The retry delay after an error that is not a failed pull, such as an invalid name.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// The timeout of a pull. Upstream has none, but not every runtime ends a pull that has stalled. CRI reports no
+/// progress, so the timeout doubles each time it passes: the pull may only be slow.
+const PULL_TIMEOUTS: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(7 * 24));
 
 /// Bytes of the pull secrets that are read for one image.
 const MAX_PULL_SECRET_BYTES: usize = 8 << 20;
@@ -72,6 +76,8 @@ pub(crate) struct ImageManager {
 struct Attempts {
     back_off: KeyedBackoff<(String, String)>,
     errors: HashMap<(String, String), String>,
+    /// The timeout of the next pull, once one has timed out.
+    timeouts: HashMap<(String, String), Duration>,
 }
 
 impl ImageManager {
@@ -194,6 +200,7 @@ impl ImageManager {
         let mut attempts = self.attempts.lock();
         attempts.back_off.forget(|(owner, _)| owner == uid);
         attempts.errors.retain(|(owner, _), _| owner != uid);
+        attempts.timeouts.retain(|(owner, _), _| owner != uid);
     }
 
     async fn pull(
@@ -214,7 +221,7 @@ impl ImageManager {
         let queued_at = Instant::now();
         let _permit = self.pulls.acquire().await;
         let start_time = Instant::now();
-        match self.pull_with_credentials(full, credentials, sandbox).await {
+        match self.with_timeout(&key, self.pull_with_credentials(full, credentials, sandbox)).await {
             Ok(image) => {
                 let [took, with_waiting] =
                     [start_time, queued_at].map(|since| format_duration(since.elapsed()));
@@ -241,6 +248,26 @@ impl ImageManager {
                 })
             }
         }
+    }
+
+    /// Cancels `pull` at its timeout, and gives the next one longer.
+    async fn with_timeout(
+        &self,
+        key: &(String, String),
+        pull: impl Future<Output = CriResult<Image>>,
+    ) -> CriResult<Image> {
+        let limit = self.attempts.lock().timeouts.get(key).copied().unwrap_or(PULL_TIMEOUTS.initial);
+        if let Ok(result) = timeout(limit, pull).await {
+            return result;
+        }
+
+        let next = PULL_TIMEOUTS.next(limit);
+        self.attempts.lock().timeouts.insert(key.clone(), next);
+        let [limit, next] = [limit, next].map(|time| time.as_secs() / 3600);
+        Err(RuntimeError {
+            code: tonic::Code::DeadlineExceeded,
+            message: format!("the pull has not finished after {limit} h; the next attempt gets {next} h"),
+        })
     }
 
     fn backoff_failure(&self, key: &(String, String), wanted: &str) -> Option<Failure> {
@@ -373,13 +400,13 @@ mod tests {
     use crate::cri::CriFuture;
     use crate::cri::message::{ImageStatusResponse, PullImageResponse};
 
-    /// A runtime whose pulls take two hours.
-    struct Slow;
+    /// A runtime whose pulls take this long.
+    struct Slow(Duration);
 
     impl Runtime for Slow {
         fn pull_image(&self, _: PullImageRequest) -> CriFuture<'_, PullImageResponse> {
             Box::pin(async {
-                tokio::time::sleep(Duration::from_secs(7200)).await;
+                tokio::time::sleep(self.0).await;
                 Ok(PullImageResponse::default())
             })
         }
@@ -391,27 +418,52 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn pulls_beyond_the_limit_wait_their_turn() {
-        let (pod, sandbox) =
-            (Pod { spec: Some(Default::default()), ..Pod::default() }, PodSandboxConfig::default());
+    fn manager(pull_time: Duration) -> ImageManager {
+        ImageManager::new(Arc::new(Slow(pull_time)), Arc::new(crate::pods::tests::Server::default()))
+    }
+
+    async fn pull(images: &ImageManager, events: &Events) -> Result<LocalImage, Failure> {
+        let pod = Pod { spec: Some(Default::default()), ..Pod::default() };
         let container = Container {
             image: Some("a".to_owned()),
             image_pull_policy: Some("Always".to_owned()),
             ..Container::default()
         };
+        let events = events.for_container(&pod, spec::Role::Main, "c");
+        images.ensure(&pod, &container, &PodSandboxConfig::default(), events).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pulls_beyond_the_limit_wait_their_turn() {
         for (limit, rounds) in [(None, 1), (Some(2), 2), (Some(1), 3)] {
-            let images = ImageManager::new(Arc::new(Slow), Arc::new(crate::pods::tests::Server::default()))
-                .with_max_pulls(limit);
+            let images = manager(Duration::from_secs(3000)).with_max_pulls(limit);
             let last = Arc::new(Mutex::new(String::new()));
             let recorded = last.clone();
             let events = Events::to(move |_, _, _, message| *recorded.lock() = message);
-            let pull = |_| {
-                images.ensure(&pod, &container, &sandbox, events.for_container(&pod, spec::Role::Main, "c"))
-            };
-            futures_util::future::try_join_all((0..3).map(pull)).await.unwrap();
-            let expected = format!("in 7200s ({}s including waiting)", rounds * 7200);
+            futures_util::future::try_join_all((0..3).map(|_| pull(&images, &events))).await.unwrap();
+            let expected = format!("in 3000s ({}s including waiting)", rounds * 3000);
             assert!(last.lock().contains(&expected), "{limit:?}: {}", last.lock());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_pull_completes_and_a_stalled_one_ends() {
+        let (done, failed) = (true, false);
+        for (pull_time, attempts) in [
+            (Duration::from_hours(3), [(1, failed), (2, failed), (3, done)]),
+            (Duration::MAX, [(1, failed), (2, failed), (4, failed)]),
+        ] {
+            let (images, events) = (manager(pull_time), Events::to(|_, _, _, _| {}));
+            for expected in attempts {
+                // The back-off follows the wall clock, which is not paused.
+                images.attempts.lock().back_off.forget(|_| true);
+                let start_time = Instant::now();
+                let is_done = pull(&images, &events).await.is_ok();
+                assert_eq!((start_time.elapsed().as_secs() / 3600, is_done), expected);
+            }
+
+            images.forget("");
+            assert!(images.attempts.lock().timeouts.is_empty());
         }
     }
 }

@@ -25,8 +25,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 /// A download only receives, so without probes it would not notice that a router has dropped its connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Enough for a part at 30 kB/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
+/// The timeout of a request doubles each time it passes, since the link may only be slow. The first is enough for a
+/// part at 28 kB/s, and the last at 7 kB/s.
+const REQUEST_TIMEOUTS: Backoff = Backoff::new(Duration::from_mins(5), Duration::from_mins(20));
 const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 
 /// The credentials and the connection pool for one bucket.
@@ -93,13 +94,15 @@ impl Transport {
 
     /// Returns a successful response. Redirects are not followed.
     pub(super) async fn send(&self, operation: &Operation<'_>, retry: Retry) -> Result<Response<Bytes>> {
-        retry.run(|| async { self.exchange(operation).await.with_context(|| self.endpoint.clone()) }).await
+        let attempt = |timeout| async move {
+            self.exchange(operation, timeout).await.with_context(|| self.endpoint.clone())
+        };
+        retry.run(attempt).await
     }
 
-    async fn exchange(&self, operation: &Operation<'_>) -> Result<Response<Bytes>> {
+    async fn exchange(&self, operation: &Operation<'_>, timeout: Duration) -> Result<Response<Bytes>> {
         let request = self.sign(operation)?;
-        let response =
-            https::send(&self.client, request, |_| true, PART_BYTES as usize, REQUEST_TIMEOUT).await?;
+        let response = https::send(&self.client, request, |_| true, PART_BYTES as usize, timeout).await?;
         let text = || String::from_utf8_lossy(response.body());
         // CompleteMultipartUpload can fail after it has sent the status 200.
         if response.status().is_success() && !(operation.method == Method::Post && text().contains("<Error"))
@@ -135,11 +138,16 @@ impl Transport {
 }
 
 impl Retry {
-    pub(super) async fn run<T, F: Future<Output = Result<T>>>(self, attempt: impl Fn() -> F) -> Result<T> {
+    /// Calls `attempt` with its timeout, until it succeeds or fails for good.
+    pub(super) async fn run<T, F: Future<Output = Result<T>>>(
+        self,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T> {
         let mut failures = 0;
         let mut first_failure = None;
+        let mut timeout = REQUEST_TIMEOUTS.initial;
         loop {
-            let error = match attempt().await {
+            let error = match attempt(timeout).await {
                 Err(error) if ErrorKind::of(&error) == ErrorKind::Transient => error,
                 result => return result,
             };
@@ -150,6 +158,9 @@ impl Retry {
             }
             if failures == MAX_ATTEMPTS {
                 warn(&format!("{error:#}; retrying for up to {} minutes", MAX_OUTAGE.as_secs() / 60));
+            }
+            if matches!(error.downcast_ref(), Some(https::Error::Timeout { was_connected: true, .. })) {
+                timeout = REQUEST_TIMEOUTS.next(timeout);
             }
             sleep(BACKOFF.delay(failures)).await;
         }

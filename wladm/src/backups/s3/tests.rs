@@ -211,10 +211,26 @@ async fn transfers_continue_after_an_outage_before_each_request_but_the_first() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_part_on_a_slow_link_completes_and_a_stalled_one_ends() {
+    // 8 MiB at 8 KiB a second.
+    for (part_time, is_done) in [(Duration::from_secs(1024), true), (Duration::MAX, false)] {
+        let attempt = |timeout| async move {
+            let late = process::https::Error::Timeout { timeout, was_connected: true };
+            let sent = tokio::time::timeout(timeout, tokio::time::sleep(part_time)).await;
+            sent.map_err(|_| anyhow::Error::from(late).context("endpoint"))
+        };
+
+        let started = Instant::now();
+        assert_eq!(Retry::ThroughOutage.run(attempt).await.is_ok(), is_done);
+        assert!(started.elapsed() < Duration::from_mins(36));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_transient_errors_are_retried_and_not_forever() {
     async fn seconds(retry: Retry, error: impl Fn() -> anyhow::Error) -> u64 {
         let started = Instant::now();
-        retry.run(|| std::future::ready(Err::<(), _>(error().context("endpoint")))).await.unwrap_err();
+        retry.run(|_| std::future::ready(Err::<(), _>(error().context("endpoint")))).await.unwrap_err();
         started.elapsed().as_secs()
     }
     let broken = || anyhow::Error::from(process::https::Error::Body("connection reset".into()));

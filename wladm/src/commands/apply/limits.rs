@@ -1,10 +1,6 @@
 //! How long a call over SSH may take, and how much it may print. Nothing that the host prints extends either.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-
-use anyhow::{Result, bail};
-use tokio::time::{Instant, sleep_until};
 
 use super::remote::Request;
 use crate::commands::model::file::HostSpec;
@@ -20,8 +16,6 @@ const CHANGE_TIMEOUTS: u32 = 10;
 const WORKER_COPY_TIMEOUTS: u32 = 40;
 /// For a control plane's work that grows with the data or the hosts. It bounds each part of that work itself.
 const LONG_TIME: Duration = Duration::from_hours(7 * 24);
-/// The slowest upload that keeps its call alive.
-const MIN_BYTES_PER_SECOND: u32 = 8 << 10;
 const MAX_HOST_BYTES: u64 = 4 << 20;
 const MAX_CLUSTER_BYTES: u64 = 32 << 20;
 
@@ -30,12 +24,6 @@ pub(super) struct Limits {
     pub time: Duration,
     /// For each of the two output streams.
     pub output_bytes: u64,
-}
-
-/// The end of a call, which only the workstation's upload postpones.
-pub(super) struct Deadline {
-    limit: Duration,
-    end: Mutex<Instant>,
 }
 
 impl Limits {
@@ -64,45 +52,5 @@ impl Limits {
     fn of_timeouts(count: u32, Timeout { timeout }: Timeout) -> Self {
         let time = Duration::from_secs(timeout).saturating_mul(count).min(LONG_TIME);
         Self { time: BASE_TIME + time, output_bytes: MAX_HOST_BYTES }
-    }
-}
-
-impl Deadline {
-    pub(super) fn after(limit: Duration) -> Self {
-        Self { limit, end: Mutex::new(Instant::now() + limit) }
-    }
-
-    /// Adds the time that `bytes` take on the slowest link. A fast start saves up no time for a later stall.
-    pub(super) fn record_upload(&self, bytes: usize) {
-        let earned = Duration::from_secs(bytes as u64) / MIN_BYTES_PER_SECOND;
-        let mut end = self.end();
-        *end = (*end + earned).min(Instant::now() + self.limit);
-    }
-
-    /// Runs `call`, and drops it at the deadline.
-    pub(super) async fn run<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
-        let expiry = async {
-            loop {
-                let end = *self.end();
-                if end <= Instant::now() {
-                    break;
-                }
-                sleep_until(end).await;
-            }
-        };
-
-        tokio::select! {
-            biased;
-            result = call => result,
-            () = expiry => bail!(
-                "the host has not finished after {} s, and a step may still be running there. If the host is only \
-                 slow, raise --timeout",
-                self.limit.as_secs()
-            ),
-        }
-    }
-
-    fn end(&self) -> MutexGuard<'_, Instant> {
-        self.end.lock().expect("no holder panics")
     }
 }

@@ -18,10 +18,11 @@ use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::error::Elapsed;
 
-use super::limits::{Deadline, Limits};
+use super::limits::Limits;
 use super::session::{self, Session};
 use crate::commands::model::file::HostSpec;
 use crate::commands::prompt;
+use crate::deadline::Deadline;
 use crate::node::supervisor::SERVICE_PATH;
 use crate::orders::action;
 use crate::orders::staging::BUFFER_BYTES;
@@ -289,7 +290,7 @@ async fn upload(
             return Err(std::io::ErrorKind::WriteZero.into());
         }
         file.consume(sent);
-        deadline.record_upload(sent);
+        deadline.record_transfer(sent);
     }
 }
 

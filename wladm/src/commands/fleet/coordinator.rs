@@ -12,11 +12,13 @@ use super::sequence::{self, Phase, Summary, Target};
 use crate::cluster::{record, witness};
 use crate::commands::model::observed::{ClusterView, Observed};
 use crate::commands::model::{self, bullets, health, observe};
+use crate::deadline::Deadline;
 use crate::node::host::Host;
 use crate::node::release;
 use crate::operation::Holder;
 use crate::orders::action::Action;
 use crate::orders::order::{self, Order, State};
+use crate::orders::transfer::Meter;
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 
@@ -36,6 +38,8 @@ pub(super) struct Coordinator {
     pub current: Vec<Target>,
     /// A store member that runs a later release than this wladm.
     pub later: Option<String>,
+    /// Counts the binaries that hosts fetch, which extends the wait for such an order.
+    pub meter: Meter,
     timeout: Timeout,
     progress: Progress,
 }
@@ -81,7 +85,15 @@ impl Coordinator {
             })
         };
         let later = control_planes.iter().copied().find(is_later).map(str::to_owned);
-        Ok(Self { host, targets, current, later, timeout, progress: Progress::new(timeout) })
+        Ok(Self {
+            host,
+            targets,
+            current,
+            later,
+            meter: Meter::default(),
+            timeout,
+            progress: Progress::new(timeout),
+        })
     }
 
     /// Has each host perform `prepare` and then `change`.
@@ -195,8 +207,15 @@ impl Coordinator {
             }
             _ => "`wladm apply` upgrades such a host",
         };
-        while started.elapsed() < limit {
+        let deadline = Deadline::after(limit);
+        let mut newly_sent = self.meter.watch(match &order.action {
+            Action::Fetch { releases, .. } => releases,
+            _ => &[],
+        });
+
+        while !deadline.has_passed() {
             sleep(POLL_INTERVAL).await;
+            deadline.record_transfer(newly_sent());
             self.progress.show(text);
             // API servers restart during a rollout.
             let Ok(Ok(node)) = timeout(REQUEST_TIMEOUT, self.node(&mut client, &order.host)).await else {
@@ -214,7 +233,7 @@ impl Coordinator {
         }
         bail!(
             "it has reported no result after {} s, and may still be changing: see `wladm status` there",
-            limit.as_secs()
+            started.elapsed().as_secs()
         )
     }
 

@@ -86,7 +86,7 @@ pub(crate) async fn upgrade(
     let sources = Source::read_all(directories)?;
     let releases = Vec::from_iter(sources.iter().map(|source| source.manifest.clone()));
     let server = SocketAddr::new(coordinator.host.machine.address, transfer::PORT);
-    let _server = transfer::serve(server, &sources).await?;
+    let _server = transfer::serve(server, &sources, coordinator.meter.clone()).await?;
     let fetch = Action::Fetch { releases: releases.clone(), server };
     let mut summary = coordinator.roll(&fetch, &Action::Upgrade { releases, flags }).await;
     if summary.rollback_cause().is_some() {
