@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use process::{Reloading, tls};
 use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
@@ -94,7 +95,7 @@ impl TlsSettings {
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&versions)?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(tls::certificates(&certificate)?, tls::private_key(&key)?)?;
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(tls::certified_key(&certificate, &key)?)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }

@@ -49,8 +49,7 @@ impl Leaf {
 impl Certificate {
     /// Parses a Secret's `tls.crt` and `tls.key`. Fails unless the key belongs to the first certificate.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let key = CertifiedKey::from_der(tls::certificates(chain)?, tls::private_key(key)?, &tls::provider());
-        let key = key.map_err(TlsError::Refused)?;
+        let key = tls::certified_key(chain, key)?;
         let leaf = key.cert.first().and_then(|der| Leaf::parse(der));
         Ok(Self(Arc::new(key), leaf.map(Arc::new)))
     }

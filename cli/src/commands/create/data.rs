@@ -134,12 +134,12 @@ impl TlsArgs {
     pub(super) fn generate(&self, name: &str) -> Result<Value> {
         let (cert, key) = (text::bytes(&self.cert)?, text::bytes(&self.key)?);
         let no_pem = |what: &str| anyhow!("tls: failed to find any PEM data in {what} input");
-        let leaf = CertificateDer::from_pem_slice(&cert).map_err(|_| no_pem("certificate"))?;
-        let private = PrivateKeyDer::from_pem_slice(&key).map_err(|_| no_pem("key"))?;
+        CertificateDer::from_pem_slice(&cert).map_err(|_| no_pem("certificate"))?;
+        PrivateKeyDer::from_pem_slice(&key).map_err(|_| no_pem("key"))?;
         // Other errors mean an algorithm that rustls lacks, but the Secret's consumer may support.
-        let pair = rustls::sign::CertifiedKey::from_der(vec![leaf], private, &process::tls::provider());
+        let pair = process::tls::certified_key(&cert, &key);
         ensure!(
-            !matches!(pair, Err(rustls::Error::InconsistentKeys(_))),
+            !matches!(pair, Err(process::tls::TlsError::Refused(rustls::Error::InconsistentKeys(_)))),
             "tls: private key does not match public key"
         );
         let entries = Entries::from([("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)]);

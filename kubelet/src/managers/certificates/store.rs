@@ -27,8 +27,7 @@ impl Identity {
     pub(super) fn new(certificate: Vec<u8>, key: Vec<u8>) -> anyhow::Result<Self> {
         let chain = tls::certificates(&certificate)?;
         let validity = X509Certificate::from_der(&chain[0])?.1.validity().clone();
-        rustls::sign::CertifiedKey::from_der(chain, tls::private_key(&key)?, &tls::provider())
-            .context("the certificate does not match its key")?;
+        tls::certified_key(&certificate, &key).context("cannot use the certificate with its key")?;
         let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
         let (not_before, not_after) =
             (time(validity.not_before.timestamp()), time(validity.not_after.timestamp()));

@@ -1,10 +1,13 @@
 //! TLS configurations from PEM files or bytes. One crypto provider (ring) for the whole process.
 
 mod args;
+mod identity;
 mod key_exchange;
 mod trusted;
+mod unsupported;
 mod unverified;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,36 +17,59 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
-use thiserror::Error;
 use yasna::models::ObjectIdentifier;
 
 pub use args::TlsArgs;
+pub use identity::certified_key;
 pub use key_exchange::{accept, finish_accept};
 pub use trusted::trusting_client_config;
+use unsupported::Unsupported;
 pub use unverified::unverified_client_config;
 
 /// Why TLS could not be set up.
-#[derive(Debug, Error)]
+#[derive(Debug)]
 pub enum TlsError {
     /// A file could not be read.
-    #[error("cannot read {path}")]
     Read {
         /// The file.
         path: PathBuf,
         /// The I/O error.
-        #[source]
         source: std::io::Error,
     },
     /// The text is not PEM, or holds nothing of the wanted kind.
-    #[error("no {0} in PEM form found")]
     Pem(&'static str),
     /// rustls rejected the certificate, the key or the CA.
-    #[error("invalid certificate, key or CA")]
-    Refused(#[source] rustls::Error),
+    Refused(rustls::Error),
     /// The client CA cannot be used.
-    #[error("invalid client CA")]
-    ClientCa(#[source] rustls::server::VerifierBuilderError),
+    ClientCa(rustls::server::VerifierBuilderError),
+}
+
+// Not derived, since the message of `Refused` depends on its source.
+impl fmt::Display for TlsError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Read { path, .. } => write!(formatter, "cannot read {}", path.display()),
+            Self::Pem(wanted) => write!(formatter, "no {wanted} in PEM form found"),
+            Self::Refused(error) => match Unsupported::find(error) {
+                Some(unsupported) => write!(formatter, "{unsupported}"),
+                None => formatter.write_str("invalid certificate, key or CA"),
+            },
+            Self::ClientCa(_) => formatter.write_str("invalid client CA"),
+        }
+    }
+}
+
+impl std::error::Error for TlsError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Read { source, .. } => Some(source),
+            Self::Refused(error) if Unsupported::find(error).is_none() => Some(error),
+            Self::ClientCa(error) => Some(error),
+            Self::Pem(_) | Self::Refused(_) => None,
+        }
+    }
 }
 
 /// The one crypto provider of all our TLS.
@@ -178,15 +204,14 @@ fn server_config_with(
         .with_protocol_versions(&versions)
         .map_err(TlsError::Refused)?
         .with_client_cert_verifier(verifier.unwrap_or_else(WebPkiClientVerifier::no_client_auth));
-    let mut config =
-        builder.with_single_cert(certificates(cert)?, any_private_key(key)?).map_err(TlsError::Refused)?;
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(cert, key)?)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// A client configuration that trusts `ca` alone and presents `identity` (certificate, key) if given.
 pub fn client_config(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
-    finish(client_builder()?.with_root_certificates(roots(ca)?), identity)
+    trusted::verifying_client_config(roots(ca)?, Vec::new(), identity)
 }
 
 /// A client configuration that trusts no server, for plain HTTP.
@@ -216,7 +241,7 @@ pub fn with_identity(
     cert: &[u8],
     key: &[u8],
 ) -> Result<ClientConfig, TlsError> {
-    builder.with_client_auth_cert(certificates(cert)?, any_private_key(key)?).map_err(TlsError::Refused)
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(cert, key)?))))
 }
 
 #[cfg(test)]
@@ -224,6 +249,10 @@ mod tests {
     use rcgen::KeyPair;
 
     use super::*;
+
+    pub(super) fn testdata(name: &str) -> Vec<u8> {
+        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)).unwrap()
+    }
 
     #[test]
     fn keys_of_older_forms_are_read() {
@@ -233,8 +262,7 @@ mod tests {
             ("p384", &rcgen::PKCS_ECDSA_P384_SHA384),
             ("rsa", &rcgen::PKCS_RSA_SHA256),
         ] {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("testdata/{name}.pem"));
-            let key = private_key(&read(&path).unwrap()).unwrap();
+            let key = private_key(&testdata(&format!("{name}.pem"))).unwrap();
             assert!(KeyPair::try_from(&key).unwrap().is_compatible(algorithm), "{name}");
         }
         assert!(matches!(private_key(b"none"), Err(TlsError::Pem("private key"))));

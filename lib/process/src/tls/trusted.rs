@@ -14,7 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{TlsError, certificates, client_builder, finish, provider, read};
+use super::{TlsError, certificates, client_builder, finish, provider, read, unsupported};
 
 /// Where Debian, Fedora and RHEL, SUSE and Alpine keep the system's CAs.
 const SYSTEM_BUNDLES: [&str; 5] = [
@@ -37,6 +37,15 @@ pub fn trusting_client_config(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Re
     for certificate in &trusted {
         roots.add(certificate.clone()).map_err(TlsError::Refused)?;
     }
+    verifying_client_config(roots, trusted, identity)
+}
+
+/// A client that accepts what `roots` have signed, and the `trusted` certificates themselves. `roots` is not empty.
+pub(super) fn verifying_client_config(
+    roots: RootCertStore,
+    trusted: Vec<CertificateDer<'static>>,
+    identity: Option<(&[u8], &[u8])>,
+) -> Result<ClientConfig, TlsError> {
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
         .expect("there is a CA, and no list of revoked certificates");
@@ -67,12 +76,12 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let rejection = match self.chains.verify_server_cert(server, others, name, response, now) {
             Ok(verified) => return Ok(verified),
-            Err(rejection) => rejection,
+            Err(rejection) => unsupported::explain_rejection(rejection, server),
         };
         if !self.trusted.iter().any(|one| one == server) || !is_valid(server, now) {
             return Err(rejection);
         }
-        verify_server_name(&ParsedCertificate::try_from(server)?, name)?;
+        verify_server_name(&ParsedCertificate::try_from(server).map_err(|_| rejection)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -112,6 +121,7 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
     use super::*;
+    use crate::tls::tests::testdata;
 
     #[test]
     fn the_systems_cas_are_found_on_fedora_and_by_the_environment() {
@@ -143,5 +153,23 @@ mod tests {
         assert!(!accepts(own.der(), "other.ns.svc", UnixTime::now()));
         assert!(!accepts(other.der(), "hook.ns.svc", UnixTime::now()));
         assert!(!accepts(own.der(), "hook.ns.svc", UnixTime::since_unix_epoch(Duration::from_secs(1))));
+    }
+
+    #[test]
+    fn a_rejection_names_what_is_unsupported() {
+        let roots = Arc::new(crate::tls::roots(&testdata("p521.crt")).unwrap());
+        let chains = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().unwrap();
+        let verifier = Verifier { chains, trusted: Vec::new() };
+        let (name, now) = ("a".try_into().unwrap(), UnixTime::since_unix_epoch(Duration::from_secs(1 << 31)));
+
+        for (file, expected) in [
+            ("by-p521-sha256.crt", "a CA's key of the type ECDSA P-521 is unsupported"),
+            ("by-p521-sha512.crt", "a signature by ECDSA with SHA-512 is unsupported"),
+            ("version-1.crt", "X.509 version 1 is unsupported"),
+        ] {
+            let server = certificates(&testdata(file)).unwrap().remove(0);
+            let error = verifier.verify_server_cert(&server, &[], &name, &[], now).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
     }
 }
