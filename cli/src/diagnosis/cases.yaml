@@ -144,6 +144,15 @@ cases:
 - {name: lost node, is: Broken NodeNotReady, shows: ["pod/p -> node/n1"], objects: [{id: Pod/p, spec: *spec, status: *creating}, *lost]}
 - {name: evicted, is: Broken Evicted final, objects: [{id: Pod/p, spec: *spec, status: {phase: Failed, reason: Evicted}}]}
 - {name: completed, is: Healthy, objects: [{id: Pod/p, spec: *spec, status: {phase: Succeeded}}]}
+- name: a shutdown ended a pod without a controller
+  is: Broken NodeShutdown final
+  shows: [no controller replaces, imminent node shutdown, Deployment]
+  objects: [{id: Pod/p, spec: *spec, status: {phase: Succeeded, conditions: [&shutdown {type: DisruptionTarget, status: "True", reason: TerminationByKubelet, message: Pod was terminated in response to imminent node shutdown.}]}}]
+- {name: a shutdown killed a pod without a controller, is: Broken NodeShutdown final, shows: [no controller replaces], objects: [{id: Pod/p, spec: *spec, status: {phase: Failed, reason: Terminated, conditions: [*shutdown]}}]}
+- {name: a shutdown rejected a pod without a controller, is: Broken NodeShutdown final, shows: [no controller replaces], objects: [{id: Pod/p, spec: *spec, status: {phase: Failed, reason: NodeShutdown}}]}
+- {name: a shutdown ended a replica, is: Healthy, objects: [{id: Pod/p, owner: ReplicaSet.apps/r, spec: *spec, status: {phase: Succeeded, conditions: [*shutdown]}}]}
+- {name: a shutdown killed a replica, is: Broken NodeShutdown final, shows: ["pod's controller"], objects: [{id: Pod/p, owner: ReplicaSet.apps/r, spec: *spec, status: {phase: Failed, reason: Terminated, conditions: [*shutdown]}}]}
+- {name: an eviction is no shutdown, is: Broken Evicted final, objects: [{id: Pod/p, spec: *spec, status: {phase: Failed, reason: Evicted, conditions: [{type: DisruptionTarget, status: "True", reason: TerminationByKubelet}]}}]}
 - name: requests, not the control plane's taint
   is: Broken InsufficientResources
   shows: [it requests 64 of cpu; the largest node has 2 in all]

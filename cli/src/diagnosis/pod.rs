@@ -36,6 +36,9 @@ const NETWORK_SYMPTOMS: [&str; 6] = [
 ];
 
 pub(super) fn examine(facts: &Facts, pod: &Value) -> Finding {
+    if let Some(finding) = shut_down(pod) {
+        return finding;
+    }
     match pod.text("status.phase") {
         "Succeeded" => return Finding::new("it has completed", Vec::new()),
         "Failed" => {
@@ -126,6 +129,34 @@ pub(super) fn claim_with_consumers(facts: &Facts, claim: &Value) -> Finding {
         finding.causes = examine_all(facts, claim, &users);
     }
     finding
+}
+
+/// Explains a pod that its node's shutdown ended or rejected, whatever its containers exited with.
+fn shut_down(pod: &Value) -> Option<Finding> {
+    let condition = pod.condition("DisruptionTarget");
+    // An eviction and a preemption set that condition too, but with a reason of their own.
+    let evidence = match (pod.text("status.phase"), pod.text("status.reason")) {
+        ("Failed", "NodeShutdown") => pod.text("status.message").to_owned(),
+        ("Succeeded" | "Failed", "" | "Terminated") if condition["reason"] == "TerminationByKubelet" => {
+            quote_condition(condition)
+        }
+        _ => return None,
+    };
+
+    let cause =
+        |message| Cause::new(pod, "NodeShutdown", message).evidence(&evidence).severity(Severity::Final);
+    let cause = if pod.controller().is_null() {
+        Some(cause("a shutdown ends a pod for good despite its restartPolicy, and no controller replaces this one").remedy(
+            "Delete the pod and create it again. To have it return after a shutdown, run it in a Deployment, a \
+             StatefulSet or a Job.",
+        ))
+    } else {
+        (pod.text("status.phase") == "Failed").then(|| {
+            cause("the pod's node shut down")
+                .remedy("Check the pod's controller, which decides whether to replace it.")
+        })
+    };
+    Some(Finding::new("its node's shutdown ended it", Vec::from_iter(cause)))
 }
 
 fn failed(facts: &Facts, pod: &Value) -> Vec<Cause> {

@@ -1,5 +1,6 @@
 //! Force-deletes pods that no kubelet will remove (on deleted or out-of-service nodes, or unscheduled and
-//! terminating), and finished pods beyond a threshold. Upstream: `PodGCController` (`gc`).
+//! terminating), finished pods beyond a threshold, and replicas that a node's shutdown ended, which upstream keeps.
+//! Upstream: `PodGCController` (`gc`).
 //!
 //! Reads the nodes, and the pods that are finished, being deleted, or on a node that is not there.
 
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Error, Index, Key, Object};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{self, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use parking_lot::Mutex;
@@ -25,6 +26,9 @@ const NAME: &str = "pod-garbage-collector-controller";
 const PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods count as lost.
 const QUARANTINE: Duration = Duration::from_secs(40);
+/// How long the status and logs of a replica that a shutdown ended can still be read.
+const SHUTDOWN_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+const SHUT_DOWN: &str = "shut down";
 const FINISHED: &str = "finished";
 const TERMINATING: &str = "terminating";
 
@@ -47,12 +51,14 @@ enum Reason {
     Stranded,
     /// Bound to a node that does not exist. The pod is deleted after [`QUARANTINE`].
     Orphaned,
+    /// A replica that its node's shutdown ended, after [`SHUTDOWN_RETENTION`].
+    ShutDown,
 }
 
 /// The pods to delete. A `threshold` of 0 keeps all finished pods.
-fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason, Arc<Pod>)> {
+fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize, now: Timestamp) -> Vec<(Reason, Arc<Pod>)> {
     let by_name: HashMap<_, _> = nodes.iter().map(|node| (node.name(), node)).collect();
-    let reason = |pod: &Pod| match (pods::node_name(pod), pod.is_terminating()) {
+    let lost = |pod: &Pod| match (pods::node_name(pod), pod.is_terminating()) {
         ("", true) => Some(Reason::Stranded),
         ("", false) => None,
         (name, terminating) => match by_name.get(name) {
@@ -60,6 +66,13 @@ fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason
             Some(node) => (terminating && is_out_of_service(node)).then_some(Reason::Stranded),
         },
     };
+    // A time far ahead is from a wrong clock, and would keep the pod for as long.
+    let is_expired =
+        |ended: Timestamp| threshold > 0 && now.duration_since(ended).abs() >= SHUTDOWN_RETENTION;
+    let reason = |pod: &Pod| {
+        lost(pod).or_else(|| replica_shut_down_at(pod).is_some_and(is_expired).then_some(Reason::ShutDown))
+    };
+
     let mut to_delete: Vec<_> = pods.iter().filter_map(|pod| Some((reason(pod)?, pod.clone()))).collect();
     let mut finished: Vec<_> =
         pods.iter().filter(|pod| pods::is_finished(pod) && reason(pod).is_none()).cloned().collect();
@@ -72,8 +85,31 @@ fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason
     to_delete
 }
 
+/// When a node's shutdown ended or rejected a pod of a ReplicaSet or ReplicationController. Other controllers delete
+/// their finished pods, or count them.
+fn replica_shut_down_at(pod: &Pod) -> Option<Timestamp> {
+    let owner = pod.controller().filter(|_| pods::is_finished(pod) && !pod.is_terminating())?;
+    let kind = (owner.api_version.as_str(), owner.kind.as_str());
+    if !matches!(kind, ("apps/v1", "ReplicaSet") | ("v1", "ReplicationController")) {
+        return None;
+    }
+
+    let is_by_kubelet = pods::condition(pod, "DisruptionTarget")
+        .is_some_and(|condition| condition.reason.as_deref() == Some("TerminationByKubelet"));
+    // An eviction and a preemption set that condition too, but with a reason of their own.
+    match pod.status.reason.as_deref() {
+        Some("NodeShutdown") => Some(pod.created),
+        None | Some("Terminated") if is_by_kubelet => pod.times.disruption,
+        _ => None,
+    }
+}
+
 fn states(pod: &Pod) -> Vec<String> {
-    let states = [(FINISHED, pods::is_finished(pod)), (TERMINATING, pod.is_terminating())];
+    let states = [
+        (FINISHED, pods::is_finished(pod)),
+        (TERMINATING, pod.is_terminating()),
+        (SHUT_DOWN, replica_shut_down_at(pod).is_some()),
+    ];
     states.into_iter().filter(|(_, holds)| *holds).map(|(state, _)| state.to_owned()).collect()
 }
 
@@ -89,6 +125,7 @@ fn candidates(
     missing.retain(|name| !known.contains(name.as_str()));
     let mut pods = selection::union(by_node, &missing);
     pods.extend(by_state.get(TERMINATING));
+    pods.extend(by_state.get(SHUT_DOWN));
     if threshold > 0 && by_state.count(FINISHED) > threshold {
         pods.extend(by_state.get(FINISHED));
     }
@@ -111,7 +148,7 @@ impl Collector {
     async fn collect(self: Arc<Self>) -> Result<(), Error> {
         let nodes = self.ctx.caches.nodes.list();
         let candidates = candidates(&self.by_state, &self.ctx.caches.pods_by_node, &nodes, self.threshold);
-        let mut to_delete = plan(&candidates, &nodes, self.threshold);
+        let mut to_delete = plan(&candidates, &nodes, self.threshold, Timestamp::now());
         let orphans = to_delete.iter().filter(|(reason, _)| *reason == Reason::Orphaned);
         let nodes: HashSet<_> = orphans.map(|(_, pod)| pods::node_name(pod).to_owned()).collect();
 
@@ -212,8 +249,9 @@ mod tests {
             pod("old", "up", "Succeeded", None),
             pod("newer", "up", "Failed", None),
         ];
+        let now = Timestamp::UNIX_EPOCH;
         let taken = |threshold| {
-            let plan = plan(&pods, &nodes, threshold);
+            let plan = plan(&pods, &nodes, threshold, now);
             plan.into_iter().map(|(reason, pod)| (reason, pod.name().to_owned())).collect::<Vec<_>>()
         };
         let always = [(Reason::Orphaned, "lost"), (Reason::Stranded, "stuck"), (Reason::Stranded, "unborn")];
@@ -235,7 +273,44 @@ mod tests {
             }));
             let by_node = cache.index(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()));
             let candidates = candidates(&cache.index_many(states), &by_node, &nodes, threshold);
-            assert_eq!(plan(&candidates, &nodes, threshold), plan(&cache.list(), &nodes, threshold));
+            assert_eq!(
+                plan(&candidates, &nodes, threshold, now),
+                plan(&cache.list(), &nodes, threshold, now)
+            );
+        }
+    }
+
+    #[test]
+    fn replicas_that_a_shutdown_ended_are_deleted_after_an_hour() {
+        let nodes = [Arc::new(serde_json::from_value::<Node>(json!({"metadata": {"name": "n"}})).unwrap())];
+        let (ended, by_kubelet) = ("2026-01-01T00:00:00Z", "TerminationByKubelet");
+        for (kind, phase, reason, disruption, is_deleted) in [
+            ("ReplicaSet", "Succeeded", None, by_kubelet, true),
+            ("ReplicaSet", "Failed", Some("Terminated"), by_kubelet, true),
+            ("ReplicaSet", "Failed", Some("NodeShutdown"), "", true),
+            ("ReplicaSet", "Failed", Some("Evicted"), by_kubelet, false),
+            ("ReplicaSet", "Failed", None, "", false),
+            ("ReplicaSet", "Running", None, by_kubelet, false),
+            ("Job", "Failed", Some("Terminated"), by_kubelet, false),
+            ("", "Succeeded", None, by_kubelet, false),
+        ] {
+            let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "o", "controller": !kind.is_empty()});
+            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": disruption, "lastTransitionTime": ended});
+            let pod = json!({
+                "metadata": {"name": "p", "creationTimestamp": ended, "ownerReferences": [owner]},
+                "spec": {"nodeName": "n", "containers": []},
+                "status": {"phase": phase, "reason": reason, "conditions": [condition]},
+            });
+            let cache = Cache::of([serde_json::from_value::<Pod>(pod.clone()).unwrap()]);
+            let (by_state, by_node) =
+                (cache.index_many(states), cache.index(|pod| Some(pods::node_name(pod))));
+            let deletes = |threshold, minutes| {
+                let now = ended.parse::<Timestamp>().unwrap() + SignedDuration::from_mins(minutes);
+                !plan(&candidates(&by_state, &by_node, &nodes, threshold), &nodes, threshold, now).is_empty()
+            };
+
+            assert_eq!([deletes(100, 60), deletes(100, -600)], [is_deleted; 2], "{pod}");
+            assert_eq!([deletes(100, 59), deletes(0, 60)], [false; 2], "{pod}");
         }
     }
 }

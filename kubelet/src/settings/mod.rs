@@ -260,9 +260,10 @@ impl Settings {
         if self.serialize_image_pulls { Some(1) } else { self.max_parallel_image_pulls }
     }
 
-    /// The grace period of each stage of a node shutdown, by the lowest priority of its pods.
-    pub(crate) fn shutdown_stages(&self) -> BTreeMap<i32, Duration> {
-        let critical = self.shutdown_grace_period_critical_pods;
+    /// The grace period of each stage of a node shutdown, by the lowest priority of its pods. Ordinary pods get what
+    /// critical ones, whose longest grace period is `critical_need`, leave of their reserved time.
+    pub(crate) fn shutdown_stages(&self, critical_need: Duration) -> BTreeMap<i32, Duration> {
+        let critical = self.shutdown_grace_period_critical_pods.min(critical_need);
         match &self.shutdown_grace_period_by_pod_priority[..] {
             [] => [(0, self.shutdown_grace_period.saturating_sub(critical)), (CRITICAL_PRIORITY, critical)]
                 .into(),
@@ -272,7 +273,7 @@ impl Settings {
 
     /// How long a node shutdown is delayed at most; zero if graceful node shutdown is off.
     pub(crate) fn shutdown_delay(&self) -> Duration {
-        self.shutdown_stages().values().sum()
+        self.shutdown_stages(Duration::MAX).values().sum()
     }
 
     /// Enforces `--fail-swap-on`.
@@ -325,7 +326,7 @@ impl Settings {
                 "--shutdown-grace-period is overridden by --shutdown-grace-period-by-pod-priority",
             ),
             (
-                self.shutdown_stages().len() < self.shutdown_grace_period_by_pod_priority.len(),
+                self.shutdown_stages(Duration::MAX).len() < self.shutdown_grace_period_by_pod_priority.len(),
                 "--shutdown-grace-period-by-pod-priority names a priority twice: the last entry applies",
             ),
             (

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 
 use crate::node::shutdown::{Shutdown, Stage};
 use crate::pods::PodWorkers;
-use crate::spec::{has_terminal_phase, mirror};
+use crate::spec::{self, CRITICAL_PRIORITY, MIN_GRACE_PERIOD, has_terminal_phase, mirror};
 
 /// The least time that the API server gets to store the last statuses; it may be down already.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
@@ -79,7 +79,8 @@ impl ShutdownManager {
     pub(crate) async fn shut_down(&self) {
         let settings = &self.pods.shared().settings;
         self.record_event("Shutdown manager detected shutdown event");
-        let (mut stages, mut begun) = (settings.shutdown_stages().into_iter().peekable(), Vec::new());
+        let mut stages = settings.shutdown_stages(self.critical_need()).into_iter().peekable();
+        let mut begun = Vec::new();
         while let Some((priority, period)) = stages.next() {
             let stage = Stage {
                 next_priority: stages.peek().map(|(next, _)| *next),
@@ -109,6 +110,13 @@ impl ShutdownManager {
             self.record_event("Shutdown manager detected shutdown cancellation");
             self.set(Vec::new());
         }
+    }
+
+    /// The longest that a critical pod may take to stop; zero if none runs.
+    fn critical_need(&self) -> Duration {
+        let pods = self.pods.unfinished().into_iter().flatten();
+        let critical = pods.filter(|pod| spec::of(pod).priority.unwrap_or_default() >= CRITICAL_PRIORITY);
+        critical.map(|pod| spec::grace_period(&pod).max(MIN_GRACE_PERIOD)).max().unwrap_or_default()
     }
 
     /// Waits until the API server shows the pods as ended and the node as not ready.

@@ -12,6 +12,14 @@ fn shut_down(pods: &PodWorkers) -> JoinHandle<()> {
     tokio::spawn(async move { manager.shut_down().await })
 }
 
+fn start(pods: &PodWorkers, name: &str, priority: i32, grace: i64) {
+    let containers = [container(name, json!({}))];
+    let mut pod =
+        pod(json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": grace}));
+    pod.metadata.uid = Some(name.to_owned());
+    pods.update_pod(name, DesiredState::Run(Arc::new(pod)));
+}
+
 fn disruption(node: &Node) -> Value {
     node.condition("DisruptionTarget", &["status", "reason", "message"])
 }
@@ -47,12 +55,7 @@ async fn critical_pods_end_last_and_each_group_within_its_period() {
         for (name, priority, grace) in
             [("short", 0, 5), ("long", CRITICAL_PRIORITY - 1, 600), ("dns", CRITICAL_PRIORITY, 600)]
         {
-            let containers = [container(name, json!({}))];
-            let mut pod = pod(
-                json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": grace}),
-            );
-            pod.metadata.uid = Some(name.to_owned());
-            pods.update_pod(name, DesiredState::Run(Arc::new(pod)));
+            start(&pods, name, priority, grace);
         }
         settle().await;
         node.runtime.hold("stop long", true);
@@ -72,13 +75,37 @@ async fn critical_pods_end_last_and_each_group_within_its_period() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ordinary_pods_get_the_time_that_critical_ones_do_not_need() {
+    for (critical_grace, expected) in [
+        (None, &["app within 30 s"][..]),
+        (Some(4), &["app within 26 s", "dns within 4 s"]),
+        (Some(0), &["app within 28 s", "dns within 2 s"]),
+        (Some(30), &["app within 20 s", "dns within 10 s"]),
+    ] {
+        let node = Node::new();
+        let pods = node.kubelet();
+        let critical = critical_grace.map(|grace| ("dns", CRITICAL_PRIORITY, grace));
+        for (name, priority, grace) in [("app", 0, 60)].into_iter().chain(critical) {
+            start(&pods, name, priority, grace);
+        }
+        settle().await;
+
+        shut_down(&pods);
+        pass(3).await;
+        let mut stops = node.calls_of("stop");
+        stops.retain(|call| call != "sandbox");
+        assert_eq!(stops, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_cuts_a_deletions_grace_period_and_a_start_short() {
     let node = Node::running(single(json!({}))).await;
     node.runtime.hold("stop a", true);
     node.delete(600).await;
     shut_down(&node.pods());
     settle().await;
-    assert_eq!(node.calls_of("stop"), ["a within 600 s", "a within 20 s"]);
+    assert_eq!(node.calls_of("stop"), ["a within 600 s", "a within 30 s"]);
 
     let node = Node::holding("exec slow", single(json!({"lifecycle": {"postStart": exec("slow")}}))).await;
     shut_down(&node.pods());
@@ -119,12 +146,7 @@ async fn a_pod_gets_the_period_of_the_highest_priority_that_it_reaches() {
     node.flags = &["--shutdown-grace-period-by-pod-priority=1000=5,0=40,500=99,100=15"];
     let pods = node.kubelet();
     for (name, priority) in [("high", 1000), ("middle", 499), ("low", -1)] {
-        let containers = [container(name, json!({}))];
-        let mut pod = pod(
-            json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": 600}),
-        );
-        pod.metadata.uid = Some(name.to_owned());
-        pods.update_pod(name, DesiredState::Run(Arc::new(pod)));
+        start(&pods, name, priority, 600);
     }
     settle().await;
     shut_down(&pods);
