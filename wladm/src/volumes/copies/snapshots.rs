@@ -320,8 +320,13 @@ mod tests {
 
         let listed = index.copies.iter_mut().map(|copy| {
             let id = format!("{number}-{}", copy.volume);
-            copy.snapshot =
-                Some(Snapshot { id: id.clone(), repository: repository.clone(), host: None, bytes: 1 });
+            copy.snapshot = Some(Snapshot {
+                id: id.clone(),
+                tree: String::new(),
+                repository: repository.clone(),
+                host: None,
+                bytes: 1,
+            });
             let tags = Tags {
                 cluster_id: index.cluster_id.clone(),
                 archive: Name::new(host, day(number), "scheduled-volumes").unwrap(),
@@ -329,7 +334,7 @@ mod tests {
                 claim: copy.claim.clone(),
                 is_consistent: copy.doubt().is_none(),
             };
-            Listed { id, original: None, tags }
+            Listed { id, original: None, tree: String::new(), tags }
         });
         let listed = listed.collect();
         (name, index, listed)

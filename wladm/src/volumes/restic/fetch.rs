@@ -65,8 +65,16 @@ impl Stream {
         volume: &str,
         stats: Stats,
     ) -> Result<Self> {
-        let listed = repository.list()?.into_iter().find(|listed| listed.is(snapshot, volume));
-        let listed = listed.context("the repository does not have it")?;
+        let all = repository.list()?;
+        let Some(listed) = all.iter().find(|listed| listed.is(snapshot, volume)) else {
+            let altered = all.iter().find(|listed| listed.stems_from(snapshot, volume));
+            let altered = altered.context("the repository does not have it")?;
+            bail!(
+                "a repair or rewrite has changed its files: choose another archive, or see what is left with \
+                 `restic restore {:.8}`",
+                altered.id
+            );
+        };
 
         let workspace = Workspace::new(&repository.host)?;
         let room = Reserve::of(&repository.host)?.ensure(&workspace.directory, snapshot.bytes, stats.files);

@@ -30,6 +30,9 @@ const ROOT: &str = "volume";
 pub(crate) struct Snapshot {
     /// The short ID, which is all that restic 0.14 reports. The volume's tag makes it unique.
     pub id: String,
+    /// The short ID of its root tree, which changes if `restic repair` or `rewrite` drops any data.
+    #[serde(default)]
+    pub tree: String,
     pub repository: Text<ResticLocation>,
     /// The control plane on whose own disk the repository is. `None` if it outlasts every host.
     #[serde(default, skip_serializing_if = "Option::is_none")]

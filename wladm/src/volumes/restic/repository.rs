@@ -76,6 +76,7 @@ pub(crate) struct Listed {
     pub id: String,
     /// The first ID of a snapshot that a user has edited, or copied from another repository.
     pub original: Option<String>,
+    pub tree: String,
     pub tags: Tags,
 }
 
@@ -193,6 +194,16 @@ impl Repository {
         id.context("restic reported no snapshot")
     }
 
+    /// The short ID of a snapshot's root tree.
+    pub(super) fn tree(&self, id: &str) -> Result<String> {
+        let output = self.run(&["cat", "--no-lock", "snapshot", id], BRIEF)?.output()?;
+        let snapshot: Value =
+            serde_json::from_reader(BufReader::new(output)).context("cannot read restic's snapshot")?;
+
+        let tree = snapshot["tree"].as_str().filter(|tree| is_id(tree));
+        Ok(tree.context("restic's snapshot has no tree")?[..SHORT_ID_LENGTH].to_owned())
+    }
+
     /// Creates the directory [`ROOT`] in `parent`. Takes no lock, so a dead host's lock cannot delay a recovery.
     pub(super) fn restore(&self, id: &str, parent: &Path, bytes: u64) -> Result<()> {
         let arguments = ["restore", "--no-lock", "--target", ".", id];
@@ -205,6 +216,7 @@ impl Repository {
         struct Entry {
             id: String,
             original: Option<String>,
+            tree: String,
             tags: Vec<String>,
         }
 
@@ -213,7 +225,9 @@ impl Repository {
             .context("cannot read restic's list of snapshots")?;
 
         let entries = entries.into_iter().flatten().filter(|entry| is_id(&entry.id));
-        let parse = |Entry { id, original, tags }| Some(Listed { id, original, tags: Tags::parse(&tags)? });
+        let parse = |Entry { id, original, tree, tags }| {
+            Some(Listed { id, original, tree, tags: Tags::parse(&tags)? })
+        };
         Ok(entries.filter_map(parse).collect())
     }
 
@@ -372,8 +386,13 @@ impl Repository {
 }
 
 impl Listed {
-    /// Whether this is the snapshot that an archive names for `volume`.
+    /// Whether this has the data of the snapshot that an archive names for `volume`.
     pub(crate) fn is(&self, snapshot: &Snapshot, volume: &str) -> bool {
+        self.stems_from(snapshot, volume) && self.tree.starts_with(&snapshot.tree)
+    }
+
+    /// Whether this is the snapshot that an archive names for `volume`, or any edit of it.
+    pub(super) fn stems_from(&self, snapshot: &Snapshot, volume: &str) -> bool {
         let mut ids = [&self.id].into_iter().chain(&self.original);
         self.tags.volume == volume && ids.any(|id| id.starts_with(&snapshot.id))
     }

@@ -169,6 +169,21 @@ fn a_volume_returns_whole_through_wladm_and_through_plain_restic() {
 }
 
 #[test]
+fn a_snapshot_whose_files_were_changed_is_no_copy() {
+    let fixture = Fixture::new();
+    let (snapshot, stats) = fixture.back_up(&fixture.tree("echo row > f").1);
+    fixture.plain(&["tag", "--add", "keep", &snapshot.id]);
+    let edited = fixture.repository().list().unwrap().remove(0);
+    assert!(edited.is(&snapshot, "pvc-1"));
+
+    // restic 0.14 has no `repair snapshots`, which keeps the tags and the first ID too, but replaces the tree.
+    let before_repair = Snapshot { tree: fixture.back_up(&fixture.tree("touch f").1).0.tree, ..snapshot };
+    assert!(!edited.is(&before_repair, "pvc-1"));
+    let error = Stream::restore(&fixture.repository(), &before_repair, "pvc-1", stats).err().unwrap();
+    assert!(error.to_string().contains(&format!("`restic restore {:.8}`", edited.id)), "{error}");
+}
+
+#[test]
 fn a_second_backup_stores_only_the_changes() {
     let fixture = Fixture::new();
     let size = || -> u64 { fixture.files(".").iter().map(|file| file.metadata().unwrap().len()).sum() };

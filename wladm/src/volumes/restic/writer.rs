@@ -91,8 +91,10 @@ impl Writer {
         let is_local =
             matches!(&repository.location, ResticLocation::Directory(path) if !mounts::outlasts_host(path));
 
+        let id = repository.back_up(&workspace.path, &tags, size.bytes, watch)?;
         Ok(Snapshot {
-            id: repository.back_up(&workspace.path, &tags, size.bytes, watch)?,
+            tree: repository.tree(&id)?,
+            id,
             repository: Text(repository.location.clone()),
             host: is_local.then(|| repository.host.machine.name.clone()),
             bytes: size.bytes,
