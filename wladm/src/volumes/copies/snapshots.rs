@@ -491,6 +491,14 @@ mod tests {
         let repaired = check(&archives, Some(&damaged));
         assert_eq!(verdict(&repaired), (1, day(2), String::new()));
 
+        // A snapshot that cannot be read now is not gone, and its archive must not expire for that.
+        let snapshot = fixture.files("snapshots").remove(0);
+        let intact = std::fs::read(&snapshot).unwrap();
+        std::fs::write(&snapshot, &intact[1..]).unwrap();
+        let unreadable = check(&archives, Some(&repaired));
+        assert!(unreadable.failure.is_some() && unreadable.missing.is_empty(), "{unreadable:?}");
+        std::fs::write(&snapshot, intact).unwrap();
+
         fixture.plain(&["forget", &archives[1].1.copies[0].snapshot.as_ref().unwrap().id]);
         let lacking = check(&archives, Some(&repaired));
         assert_eq!(verdict(&lacking), (2, day(1), "ResticSnapshotMissing".to_owned()));

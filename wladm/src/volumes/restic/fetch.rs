@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, PipeReader, Read, Write};
 use std::thread::JoinHandle;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 
 use super::workspace::Workspace;
@@ -65,10 +65,11 @@ impl Stream {
         volume: &str,
         stats: Stats,
     ) -> Result<Self> {
-        let all = repository.list()?;
+        let (all, unreadable) = repository.list_readable()?;
         let Some(listed) = all.iter().find(|listed| listed.is(snapshot, volume)) else {
             let altered = all.iter().find(|listed| listed.stems_from(snapshot, volume));
-            let altered = altered.context("the repository does not have it")?;
+            let altered =
+                altered.ok_or_else(|| unreadable.unwrap_or(anyhow!("the repository does not have it")))?;
             bail!(
                 "a repair or rewrite has changed its files: choose another archive, or see what is left with \
                  `restic restore {:.8}`",

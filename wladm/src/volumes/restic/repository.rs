@@ -42,6 +42,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// restic has an exit code for this only since 0.17.
 const LOCKED: &str = "repository is already locked";
+/// How restic begins to say that its list of snapshots is incomplete. It still exits with 0.
+const UNLISTED: [&str; 2] = ["could not load snapshot", "Ignoring "];
 /// restic's exit code for a snapshot that lacks files.
 const INCOMPLETE: i32 = 3;
 
@@ -210,8 +212,14 @@ impl Repository {
         self.run_in(parent, &arguments, transfer_timeout(bytes), &|_| Ok(()))?.output().map(drop)
     }
 
-    /// The snapshots that wladm has made, for any cluster.
+    /// All snapshots that wladm has made, for any cluster.
     pub(crate) fn list(&self) -> Result<Vec<Listed>> {
+        let (listed, unreadable) = self.list_readable()?;
+        unreadable.map_or(Ok(listed), Err)
+    }
+
+    /// Those of [`Self::list`] that restic can read now, and why there may be more.
+    pub(super) fn list_readable(&self) -> Result<(Vec<Listed>, Option<anyhow::Error>)> {
         #[derive(Deserialize)]
         struct Entry {
             id: String,
@@ -220,15 +228,17 @@ impl Repository {
             tags: Vec<String>,
         }
 
-        let output = self.run(&["snapshots", "--no-lock", "--json", "--tag", WINDLASS], BRIEF)?.output()?;
-        let entries: Option<Vec<Entry>> = serde_json::from_reader(BufReader::new(output))
+        let exit = self.run(&["snapshots", "--no-lock", "--json", "--tag", WINDLASS], BRIEF)?;
+        let warning = exit.stderr.lines().find(|line| UNLISTED.iter().any(|start| line.starts_with(start)));
+        let unreadable = warning.map(|line| anyhow!("restic: {}", excerpt(line)));
+        let entries: Option<Vec<Entry>> = serde_json::from_reader(BufReader::new(exit.output()?))
             .context("cannot read restic's list of snapshots")?;
 
         let entries = entries.into_iter().flatten().filter(|entry| is_id(&entry.id));
         let parse = |Entry { id, original, tree, tags }| {
             Some(Listed { id, original, tree, tags: Tags::parse(&tags)? })
         };
-        Ok(entries.filter_map(parse).collect())
+        Ok((entries.filter_map(parse).collect(), unreadable))
     }
 
     /// Checks that all snapshots have all their data, and reads the `part`th of `parts` of that.
