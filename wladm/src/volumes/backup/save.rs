@@ -51,6 +51,7 @@ pub(crate) async fn create(source: Source, reason: &str, output: Option<&Path>) 
                 let writer = Writer::open(&source.transfers, &restic.repository.0, archive)?;
                 let mut sink = Snapshots::new(&source.transfers.host, writer, &plan, out)?;
                 missing = source.copy_all(&plan, &mut sink)?;
+                sink.finish();
                 return write_line(out, &None::<Volume>);
             }
 

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use anyhow::{Error, Result, ensure};
 use nix::libc::{E2BIG, EFBIG, EMLINK, ENAMETOOLONG, EOPNOTSUPP, ERANGE};
+use tracing::warn;
 
 use super::Outcome;
 use super::consistency::{Consistency, SavedCopy};
@@ -33,6 +34,8 @@ struct Disk {
     reserve: Reserve,
     /// In bytes.
     shares: Shares,
+    /// Whether restic has failed, and may have left data that no snapshot uses.
+    has_leftovers: bool,
 }
 
 impl<'a> Snapshots<'a> {
@@ -43,10 +46,19 @@ impl<'a> Snapshots<'a> {
                 let directory = File::open(path)?;
                 let reserve = Reserve::of(host)?;
                 let shares = Shares::new(reserve.spare(&directory)?, plan.volumes());
-                Some(Disk { directory, reserve, shares })
+                Some(Disk { directory, reserve, shares, has_leftovers: false })
             }
         };
         Ok(Self { writer, out, disk, received: None })
+    }
+
+    /// Frees the space of the abandoned copies. On a full disk, no snapshot would ever expire and have that done.
+    pub(super) fn finish(self) {
+        if self.disk.is_some_and(|disk| disk.has_leftovers)
+            && let Err(error) = self.writer.repository.remove_unused()
+        {
+            warn!("cannot free the space of an abandoned snapshot: {error:#}");
+        }
     }
 
     /// How many more bytes the repository's disk can take.
@@ -71,7 +83,8 @@ impl Sink for Snapshots<'_> {
     ) -> Result<Result<(), Unsaved>> {
         let unpacked = self.received.take().expect("a copy follows its tree");
         let before = self.spare()?;
-        let limit = self.disk.as_mut().map_or(u64::MAX, |disk| disk.shares.available(volume).min(before));
+        // The other half is for the next backup, in which the other namespaces come first.
+        let limit = self.disk.as_mut().map_or(u64::MAX, |disk| disk.shares.available(volume).min(before / 2));
 
         let used = Cell::new(0);
         let mebibytes = Cell::new(0);
@@ -93,7 +106,10 @@ impl Sink for Snapshots<'_> {
             self.writer.store(unpacked, volume, copy.consistency() == Consistency::Consistent, &watch);
 
         let used = used.get();
-        self.disk.iter_mut().for_each(|disk| disk.shares.spend(used));
+        if let Some(disk) = &mut self.disk {
+            disk.shares.spend(used);
+            disk.has_leftovers |= stored.is_err();
+        }
         match stored {
             Ok(snapshot) => copy.snapshot = Some(snapshot),
             Err(error) if used >= limit => return Ok(Err(Unsaved { cause: Cause::Share, error })),
@@ -173,6 +189,14 @@ mod tests {
             let outcome = cause.map_or(Outcome::Saved(copy), |_| Outcome::Failed(String::new()));
             sink.record(&volume, outcome, &|| {}).unwrap();
         }
+
+        // A restic that is stopped leaves packs that are in no index.
+        let leftover = fixture.path.join("data/00").join("0".repeat(64));
+        std::fs::create_dir_all(fixture.path.join("data/00")).unwrap();
+        std::fs::write(&leftover, "pack").unwrap();
+        sink.finish();
+        assert!(!leftover.exists());
+        fixture.repository().check(1, 1).unwrap();
 
         write_line(&mut out, &None::<Volume>).unwrap();
         let entries =

@@ -261,6 +261,12 @@ impl Repository {
         Ok(true)
     }
 
+    /// Deletes the packs that no snapshot uses, which needs no space. Fails if another process is using the repository.
+    pub(crate) fn remove_unused(&self) -> Result<()> {
+        let prune = || self.run(&["prune", "--max-repack-size=0"], MAINTENANCE_TIMEOUT);
+        self.past_locks(Duration::ZERO, &prune)?.output().map(drop)
+    }
+
     fn configure_s3(&mut self, path: &str, credentials: &Credentials) -> Result<()> {
         let config = self.host.cluster.config.clone();
         let s3 = config
