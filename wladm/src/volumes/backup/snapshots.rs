@@ -163,6 +163,7 @@ mod tests {
         let whole = fixture.tree("echo row > f").1;
         let odd_link = fixture.tree("ln -s $'\\xff' link").1;
         let sparse = fixture.tree("truncate -s 15T f").1;
+        let linked = fixture.tree("truncate -s 1G f; for i in {1..20}; do ln f $i; done").1;
         let plan = Plan { groups: vec![vec![volume("a")]] };
         let mut out = Vec::new();
         let writer = fixture.writer(&fixture.archive(Timestamp::now()));
@@ -171,6 +172,7 @@ mod tests {
         for (data, is_confirmed, share, expected) in [
             (&whole[..whole.len() - 1], true, u64::MAX, Some(Cause::Node)),
             (&odd_link[..], true, u64::MAX, Some(Cause::Volume)),
+            (&linked[..], true, u64::MAX, Some(Cause::Volume)),
             (&sparse[..], true, u64::MAX, Some(Cause::Share)),
             (&whole[..], false, u64::MAX, Some(Cause::Node)),
             (&whole[..], true, 0, Some(Cause::Share)),

@@ -5,10 +5,11 @@ use std::fs::{self, File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use rustix::fs::{FallocateFlags, fallocate, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
+use crate::backups::space;
 use crate::volumes::transfer::tree::BLOCK_BYTES;
 use crate::volumes::transfer::wire::CHUNK_BYTES;
 
@@ -16,6 +17,9 @@ use crate::volumes::transfer::wire::CHUNK_BYTES;
 const MAX_DIRECTORY_ENTRIES: usize = 1_000_000;
 /// PATH_MAX, less what the path of a restore's work directory may add.
 const MAX_PATH_BYTES: usize = 3800;
+/// restic reads a file again for each of its names. That may add this multiple of the volume's data, and [`FREE_REREAD_BYTES`].
+const MAX_REREAD_FACTOR: u64 = 100;
+const FREE_REREAD_BYTES: u64 = 10 << 30;
 /// The kernel's limit on the list of a file's attribute names.
 const MAX_XATTR_LIST_BYTES: usize = 64 << 10;
 
@@ -36,9 +40,10 @@ impl fmt::Display for Unkeepable {
     }
 }
 
-/// Fails if restic could not restore the tree as it is.
+/// Fails if restic could not restore the tree as it is, or could not read it in time.
 pub(super) fn measure(root: &Path) -> Result<Size> {
     let mut size = Size::default();
+    let mut read = 0_u64;
     let mut names = vec![0; MAX_XATTR_LIST_BYTES];
     walk(root, root, &mut |path, metadata| {
         if metadata.is_symlink() {
@@ -56,10 +61,18 @@ pub(super) fn measure(root: &Path) -> Result<Size> {
             let holes = metadata.len().saturating_sub(metadata.blocks() * 512);
             size.bytes = size.bytes.saturating_add(metadata.len() / links);
             size.holes = size.holes.saturating_add(holes / links);
+            read = read.saturating_add(metadata.len());
         }
         Ok(())
     })
     .context(Unkeepable)?;
+
+    let allowed =
+        (size.bytes - size.holes).saturating_mul(MAX_REREAD_FACTOR).saturating_add(FREE_REREAD_BYTES);
+    if read - size.bytes > allowed {
+        let error = anyhow!("its hard links would have restic read {}", space::display(read));
+        return Err(error.context(Unkeepable));
+    }
     Ok(size)
 }
 
