@@ -385,7 +385,8 @@ impl Repository {
         stdout.rewind()?;
         stderr.rewind()?;
         stderr.take(MAX_ERROR_BYTES).read_to_end(&mut text)?;
-        let mut exit = Exit { code: None, stdout, stderr: String::from_utf8_lossy(&text).into_owned() };
+        let stderr = Vec::from_iter(String::from_utf8_lossy(&text).lines().map(message)).join("\n");
+        let mut exit = Exit { code: None, stdout, stderr };
         match status {
             Ok(status) if status.code().is_none() => bail!("restic {} has ended with {status}", arguments[0]),
             Ok(status) => exit.code = status.code(),
@@ -449,6 +450,12 @@ impl std::fmt::Display for Locked {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "restic: {}. The lock of a host that has died expires after 30 minutes", self.0)
     }
+}
+
+/// The text in a line of the standard error. With `--json`, restic writes its errors as JSON, also fatal ones since 0.18.
+pub(super) fn message(line: &str) -> String {
+    let json: Value = serde_json::from_str(line).unwrap_or_default();
+    json["message"].as_str().or(json["error"]["message"].as_str()).unwrap_or(line).to_owned()
 }
 
 fn transfer_timeout(bytes: u64) -> Duration {

@@ -212,6 +212,14 @@ fn a_wrong_password_and_a_missing_repository_are_named() {
 }
 
 #[test]
+fn an_error_of_a_later_restic_is_shown_as_text() {
+    let text = "Fatal: wrong password or no key found";
+    let recorded =
+        r#"{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found"}"#;
+    assert_eq!([recorded, text].map(repository::message), [text; 2]);
+}
+
+#[test]
 fn a_lock_stays_while_its_process_lives_and_no_longer() {
     let fixture = Fixture::new();
     let repository = fixture.repository();
