@@ -41,6 +41,9 @@ pub(crate) struct Journal {
     /// Set if a backup has only stopped the pods: when they resume at the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_deadline: Option<Timestamp>,
+    /// Whether the backup shows with `backup-stop.lock` that it is alive. One of 0.4.0 holds the lock for moves.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_stop_lock: bool,
     /// Whether the chosen node has given its copies to pods. It says whom a deferred move waits for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_installed: bool,
@@ -113,6 +116,7 @@ impl Journal {
             volumes: Vec::new(),
             phase: Phase::Copying,
             backup_deadline: None,
+            has_stop_lock: false,
             is_installed: false,
             is_repair: false,
             is_deferred: false,

@@ -22,6 +22,7 @@ use crate::cluster;
 use crate::cluster::eviction;
 use crate::cluster::eviction::budgets::Pace;
 use crate::node::host::Host;
+use crate::node::release;
 use crate::progress::{Progress, Timeout};
 use crate::volumes::journal::{Journal, Phase, Purpose};
 use crate::volumes::model::{self, Volume};
@@ -44,8 +45,8 @@ const MAX_CONFLICTS: usize = 5;
 /// The stop of one backup.
 #[derive(Default)]
 pub(crate) struct BackupStop {
-    /// The journal as it was created, and the lock that shows that its backup is alive.
-    held: Option<(Journal, File)>,
+    /// The journal as it was created, and the locks that show that its backup is alive.
+    held: Option<(Journal, Vec<File>)>,
     /// The stopped pods that were ready.
     awaited: Vec<Pod>,
     stranded: Stranded,
@@ -62,7 +63,7 @@ impl PodStopper for BackupStop {
     }
 
     fn resume(&mut self, transfers: &Transfers, limit: Duration) -> Result<()> {
-        let Some((own, _lock)) = self.held.take() else { return Ok(()) };
+        let Some((own, _locks)) = self.held.take() else { return Ok(()) };
         let awaited = std::mem::take(&mut self.awaited);
         let client = &transfers.client;
 
@@ -102,24 +103,29 @@ impl BackupStop {
         let node = volumes[0].node().context("it is not a local volume")?;
         let list = async || pods_to_stop(client, node, volumes).await;
         let started = Instant::now();
-        let (mut journal, lock) = loop {
-            let _moves = acquire(host, client).await?;
-            let lock = locks::stop()?;
+        let needs_move_lock = agent_lacks_stop_lock(host);
+        let (mut journal, held) = loop {
+            let moves = acquire(host, client).await?;
+            let mut held = vec![locks::stop()?];
             let deadline = Timestamp::now() + limit + host.cluster.config.backup.node_timeout();
             let mut journal = Journal {
                 volumes: volumes.to_vec(),
                 backup_deadline: Some(deadline),
+                has_stop_lock: true,
                 ..Journal::empty(host, node)
             };
 
             // A request that fails or is cancelled may still create the journal, which the agents then end.
             match journal.save(client).await {
-                Ok(()) => break (journal, lock),
+                Ok(()) => {
+                    held.extend(needs_move_lock.then_some(moves));
+                    break (journal, held);
+                }
                 Err(error) if Journal::load(client).await?.is_none() => return Err(error),
                 Err(_) => {}
             }
         };
-        self.held = Some((journal.clone(), lock));
+        self.held = Some((journal.clone(), held));
 
         ensure_would_resume(client, node, volumes, &list().await?).await?;
         eviction::check(client, list, Pace::Together, BUDGET_TIMEOUT).await?;
@@ -158,6 +164,12 @@ impl BackupStop {
     }
 }
 
+/// Whether the host still runs a release whose agent ends a stop unless the lock for moves is held.
+fn agent_lacks_stop_lock(host: &Host) -> bool {
+    let version = crate::command::run(&host.wladm.to_string_lossy(), &["--version"]);
+    version.is_ok_and(|version| release::version(&version) < vec![0, 5])
+}
+
 /// Whether a pod has come to the node since the stop of `stopped` began, and waits there. Upstream's scheduler does not
 /// know the hold, and a template may name the node. Evicting such a pod would only bring the next one.
 fn is_held_replacement(pod: &Pod, stopped: &[Pod]) -> bool {
@@ -169,7 +181,8 @@ pub(crate) async fn end_if_abandoned(host: &Host, client: &Client, journal: Jour
     let is_late =
         matches!(journal.purpose(), Purpose::BackupStop { deadline } if deadline < Timestamp::now());
     let is_alive = match journal.coordinator == host.machine.name {
-        true => locks::has_stop()?,
+        true if journal.has_stop_lock => locks::has_stop()?,
+        true => locks::moves().is_err(),
         false => mover::is_attended(host, client, &journal).await?,
     };
     let node = client.api::<Node>().get(&Key::new("", &journal.source)).await?;
