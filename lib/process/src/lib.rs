@@ -24,6 +24,7 @@ mod backoff;
 mod coalesce;
 mod compat;
 mod connections;
+mod date;
 mod drain;
 mod error_chain;
 mod heap;

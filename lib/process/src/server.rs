@@ -12,11 +12,12 @@ use axum::body::Body;
 use axum::response::IntoResponse;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use http::{Request, StatusCode, Version};
+use http::{Request, StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use jiff::Timestamp;
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -29,7 +30,7 @@ use tracing::{debug, warn};
 
 use crate::coalesce::Coalescing;
 use crate::streams::Streams;
-use crate::{Connections, Drain, Reloading, contained};
+use crate::{Connections, Drain, Reloading, contained, date};
 
 /// The default of [`Server::with_max_connections`].
 const MAX_CONNECTIONS: usize = 20_000;
@@ -225,8 +226,11 @@ where
             }
         };
         let failed = || StatusCode::INTERNAL_SERVER_ERROR.into_response();
-        response
-            .map(move |response| Ok::<_, Infallible>(response.map_or_else(failed, |Ok(response)| response)))
+        response.map(move |response| {
+            let mut response = response.map_or_else(failed, |Ok(response)| response);
+            response.headers_mut().entry(header::DATE).or_insert_with(|| date::header(Timestamp::now()));
+            Ok::<_, Infallible>(response)
+        })
     }));
     let mut builder = auto::Builder::new(streams.clone());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_headers(MAX_HEADERS);
