@@ -28,7 +28,7 @@ pub(super) enum Scenario {
     Guide,
     /// The commands of docs/workloads/model-serving.md, with a real model.
     Model,
-    /// PostgreSQL and SQLite restore from ten scheduled backups under load.
+    /// PostgreSQL and SQLite restore from scheduled backups under load: ten archives, and ten with restic.
     Consistency,
     /// A Spark job in cluster mode.
     Spark,
@@ -59,7 +59,7 @@ impl Scenario {
     /// Installs the scenario's packages below `cache`, and returns their prefix.
     pub(super) fn install(self, root: &Path, cache: &Path) -> Result<PathBuf> {
         if self == Self::Consistency {
-            crate::debian::install(root, &["e2fsprogs", "postgresql-15", "python3", "sqlite3"])?;
+            crate::debian::install(root, &["e2fsprogs", "postgresql-15", "python3", "restic", "sqlite3"])?;
         }
         if self == Self::Postgres {
             crate::debian::install(root, &["e2fsprogs", "postgresql-15", "python3", "rsync"])?;
