@@ -26,8 +26,9 @@ use crate::managers::node_status::source::NodeSource;
 use crate::managers::node_status::{NodeStatusUpdater, watch_runtime};
 use crate::managers::{allocatable, certificates, eviction, housekeeping, shutdown, static_pods};
 use crate::node::cgroups::{CgroupManager, CgroupOptions};
+use crate::node::sandbox_health::SandboxHealth;
 use crate::node::{NodeState, address, machine};
-use crate::pods::{AllocationManager, PodWorkers, Shared, pleg};
+use crate::pods::{AllocationManager, PodWorkers, Shared, pleg, trial};
 use crate::settings::{OPS_ADDRESS, Settings, SwapBehavior};
 use crate::spec::swap::LimitedSwap;
 use crate::volumes::watches::ObjectWatches;
@@ -60,12 +61,15 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
         drain.spawn_until_drain("watchdog", watchdog.run(heartbeat.clone()));
     }
     let health = Health::new();
-    settings.ops.serve(OPS_ADDRESS, health.clone(), drain).await?;
+    let sandboxes = SandboxHealth::default();
+    let ops_routes =
+        process::ops_routes(health.clone()).merge(server::sandbox_check::routes(sandboxes.clone()));
+    settings.ops.serve_routes(OPS_ADDRESS, ops_routes, drain).await?;
     settings.api.kubeconfig = certificates::start(&settings, drain)?;
     let client = settings.api.client("kubelet")?;
     let runtime: Arc<dyn Runtime> =
         Arc::new(RemoteRuntime::new(settings.runtime_socket(), settings.root_dir.join("pods")));
-    let node = NodeState { heartbeat, ..detect_node(&settings, &*runtime).await? };
+    let node = NodeState { heartbeat, sandboxes, ..detect_node(&settings, &*runtime).await? };
     let own = Informer::<Pod>::new(&client)
         .without_managed_fields()
         .fields(&format!("spec.nodeName={}", node.name));
@@ -103,6 +107,7 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     }
     let reporter = NodeStatusUpdater { client: client.clone(), shared: pods.shared().clone(), source };
     drain.spawn_until_drain("node status", reporter.run());
+    drain.spawn_until_drain("sandbox trials", trial::run(pods.clone()));
     drain.spawn_until_drain("housekeeping", housekeeping::run(pods.clone()));
     if settings.hardening.make_iptables_util_chains {
         drain.spawn_until_drain("iptables chains", iptables::maintain_iptables_chains());

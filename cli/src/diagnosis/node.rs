@@ -24,13 +24,15 @@ const PROBLEMS: [(&str, &str, &str); 5] = [
 ];
 
 /// The conditions of wladm's agent. Their messages hold the cause and, after [`REMEDY`], the remedy.
-const CHECKS: [(&str, &str); 5] = [
+const CHECKS: [(&str, &str); 6] = [
+    (HOST, "has a fault on its host"),
     (POD_NETWORK, "has a broken pod network"),
     (PATH_MTU, "loses its pods' large packets"),
     ("ServiceProblem", "does not connect its pods to Services"),
     ("ClusterDNSProblem", "gives its pods no cluster DNS"),
     (STORE, "reports a problem with the store"),
 ];
+const HOST: &str = "HostProblem";
 const POD_NETWORK: &str = "PodNetworkProblem";
 const PATH_MTU: &str = "PathMTUProblem";
 const STORE: &str = "StoreProblem";
@@ -75,7 +77,8 @@ pub(super) fn network_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     let mut causes = node.map(failed_checks).unwrap_or_default();
     let is_on_host = pod["spec"]["hostNetwork"] == true;
     causes.retain(|cause| {
-        cause.reason != STORE && !(is_on_host && (cause.reason == POD_NETWORK || cause.reason == PATH_MTU))
+        ![HOST, STORE].contains(&cause.reason)
+            && !(is_on_host && (cause.reason == POD_NETWORK || cause.reason == PATH_MTU))
     });
     Finding::new("", causes).attributed_to(pod)
 }

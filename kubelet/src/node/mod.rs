@@ -5,7 +5,7 @@ pub(crate) mod cgroups;
 pub(crate) mod cloud;
 pub(crate) mod machine;
 pub(crate) mod pressure;
-pub(crate) mod sandbox_failures;
+pub(crate) mod sandbox_health;
 pub(crate) mod shutdown;
 pub(crate) mod usage;
 
@@ -40,7 +40,7 @@ pub(crate) struct NodeState {
     pub(crate) health: Arc<RwLock<RuntimeHealth>>,
     /// Triggers an update of the Node's status before the next interval.
     pub(crate) status_changed: Arc<Notify>,
-    pub(crate) sandbox_failures: sandbox_failures::SandboxFailures,
+    pub(crate) sandboxes: sandbox_health::SandboxHealth,
     /// Beats with each relist of the PLEG.
     pub(crate) heartbeat: Heartbeat,
     /// Whether the host has SELinux and the runtime says that it does not label containers.

@@ -42,7 +42,8 @@ impl Pressure {
 }
 
 impl Conditions {
-    fn active(self) -> Vec<&'static str> {
+    /// The names of those that hold.
+    pub(crate) fn active(self) -> Vec<&'static str> {
         let all = [("MemoryPressure", self.memory), ("DiskPressure", self.disk), ("PIDPressure", self.pids)];
         all.into_iter().filter(|(_, holds)| *holds == Some(true)).map(|(name, _)| name).collect()
     }

@@ -5,6 +5,7 @@ pub(crate) mod allocation_manager;
 pub(crate) mod disk_usage;
 pub(crate) mod plan;
 pub(crate) mod pleg;
+pub(crate) mod trial;
 
 mod error;
 mod eviction;
@@ -196,7 +197,7 @@ impl PodWorkers {
     }
 
     fn keeps_orphan(&self, uid: &str) -> bool {
-        mirror::is_static_uid(uid) && self.keeps_static_orphans.load(Ordering::SeqCst)
+        uid == trial::UID || mirror::is_static_uid(uid) && self.keeps_static_orphans.load(Ordering::SeqCst)
     }
 
     /// Whether the pod has a worker.

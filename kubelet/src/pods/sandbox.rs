@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 
 use client::{Key, Object};
-use k8s_openapi::api::core::v1::{ContainerPort, Pod};
+use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tonic::Code;
 
 use super::error::SyncError;
@@ -147,10 +148,41 @@ pub(super) async fn create(
         .map_err(|message| RuntimeError { code: Code::Unimplemented, message })?;
     std::fs::create_dir_all(&config.log_directory)
         .map_err(|error| SyncError::LogDirectory(config.log_directory.clone(), error))?;
+
     let request = RunPodSandboxRequest { config: Some(config), runtime_handler };
     metrics::STARTED_PODS.inc();
-    let made =
-        shared.runtime.run_pod_sandbox(request).await.inspect_err(|_| metrics::STARTED_PODS_ERRORS.inc());
-    shared.node.sandbox_failures.record(pod, made.as_ref().err());
+    let made = shared
+        .runtime
+        .run_pod_sandbox(request.clone())
+        .await
+        .inspect_err(|_| metrics::STARTED_PODS_ERRORS.inc());
+
+    match &made {
+        Ok(_) if !spec::on_host_network(spec::of(pod)) => shared.node.sandboxes.created(),
+        Err(error) if is_plain(shared, pod, request) => {
+            shared.node.sandboxes.plain_pod_failed(pod.uid(), &error.message);
+        }
+        _ => {}
+    }
     Ok(made?.pod_sandbox_id)
+}
+
+/// Whether the `request` for the pod is that of any other pod, so that nothing in its spec can have failed it.
+fn is_plain(shared: &Shared, pod: &Pod, request: RunPodSandboxRequest) -> bool {
+    let bare_spec = PodSpec { host_network: spec::of(pod).host_network, ..PodSpec::default() };
+    let metadata = ObjectMeta { annotations: None, ..pod.metadata.clone() };
+    let bare = Pod { metadata, spec: Some(bare_spec), status: pod.status.clone() };
+
+    // What kubectl notes and the weight of a CPU request differ between most pods, and no runtime rejects them.
+    let essential = |mut config: PodSandboxConfig| {
+        config.annotations.retain(|key, _| !key.starts_with("kubectl.kubernetes.io/"));
+        config.port_mappings.retain(|port| port.host_port != 0);
+        config.metadata = None;
+        if let Some(resources) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
+            resources.cpu_shares = 0;
+        }
+        config
+    };
+    request.runtime_handler.is_empty()
+        && request.config.map(essential) == config(shared, &bare, 0).ok().map(essential)
 }

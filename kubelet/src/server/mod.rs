@@ -1,5 +1,7 @@
 //! The kubelet API: logs, exec, attach, port-forward, stats and metrics. Upstream: `pkg/kubelet/server`.
 
+pub(crate) mod sandbox_check;
+
 mod accounting;
 mod auth;
 mod cadvisor;
@@ -172,6 +174,7 @@ fn router(context: ServerState, health: Health) -> Router {
     let volumes = middleware::from_fn_with_state(context.clone(), volume_metrics::append);
     let ops = process::ops_routes(health).route_layer(volumes);
     own.merge(ops)
+        .merge(sandbox_check::routes(context.pods.shared().node.sandboxes.clone()))
         .merge(process::zpages::routes())
         .layer(middleware::from_fn(traces::record))
         .layer(middleware::from_fn_with_state(context, auth::check))

@@ -178,6 +178,10 @@ pub(crate) struct Settings {
     /// CNI configuration that windlass-proxy writes. The node is not ready until the proxy has installed its rules.
     #[arg(long, value_name = "FILE")]
     pub(crate) pod_network_config: Option<PathBuf>,
+    /// Create and remove a sandbox to tell whether pods can start, if asked at /healthz/sandbox or if a pod fails. Needs
+    /// --pod-network-config, and a runtime that has its sandbox image.
+    #[arg(long, action = ArgAction::Set, default_value_t = false, boolean())]
+    pub(crate) try_sandboxes: bool,
     /// Pull one image at a time.
     #[arg(long, action = ArgAction::Set, default_value_t = false, boolean())]
     serialize_image_pulls: bool,

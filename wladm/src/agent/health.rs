@@ -110,6 +110,7 @@ async fn run(
                 }
             }
         }
+        report.remove(&Check::Host);
         // After the write, so that a node that joins next finds this one's condition.
         if let Some(request) = request
             && let Err(error) = request.respond(report).await

@@ -20,7 +20,7 @@ use crate::machine::API_PORT;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Well inside the five minutes by which signed certificates are backdated.
-const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
+pub(crate) const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 const SET_CLOCK: &str = "synchronize the clocks, for instance with `timedatectl set-ntp true`";
 
 /// A verified API server.

@@ -1,10 +1,13 @@
 //! `wladm status`: prints what this host observes of itself and the cluster, and the differences in that.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use super::model::observed::{ClusterView, ControlPlaneView, HostState, Member, Observed};
+use super::model::slow_disks::Syncs;
 use super::model::{self, Difference, Repair, Severity, bullets, observe};
 use crate::cluster::previous_release;
 use crate::health::{Outcome, Scope};
@@ -39,7 +42,8 @@ impl StatusArgs {
     /// Prints the status, warns of drift, and fails with the faults.
     pub async fn run(self) -> Result<()> {
         let host = Host::open()?;
-        let (member, view, unverified) = tokio::join!(
+        let (syncs, member, view, unverified) = tokio::join!(
+            Syncs::read(&host),
             observe::member_with_checks(&host, None, Scope::All),
             observe::cluster(&host),
             exchange::unverified(&host)
@@ -48,14 +52,12 @@ impl StatusArgs {
         let hosts = [(member.name.clone(), HostState::Member(member.clone().into()))].into();
         let mut differences =
             model::compare(None, &Observed { hosts, cluster: Some(view.clone()), kubeconfig: None });
-        // Not part of the observation, which `wladm apply` polls: this asks every agent.
-        let is_own_api =
-            view.error.is_none() && differences.iter().all(|found| found.repair != Repair::Reject);
-        if member.control_plane && !member.settings.witness && is_own_api {
-            let (volumes, serving) =
-                tokio::join!(super::volume::differences(&host), model::serving::differences(&host));
-            differences.extend(volumes.into_iter().chain(serving));
-        }
+
+        let sandboxes = try_cluster(&host, &member, &view, &mut differences).await;
+        let checks = member.checks.iter().map(|(check, outcome)| (check.name(), outcome));
+        let checks =
+            Vec::from_iter(checks.chain(sandboxes.get(&member.name).map(|outcome| ("sandbox", outcome))));
+        syncs.explain(&syncs.read_again(&host).await, &mut differences);
         model::sort_causes_first(&mut differences);
 
         let (faults, drift): (Vec<_>, Vec<_>) =
@@ -64,7 +66,10 @@ impl StatusArgs {
             // Unescaped: JSON has its own escapes.
             OutputFormat::Json => std::println!(
                 "{}",
-                process::terminal::escape_json(&format!("{:#}", to_json(&member, &view, &differences)))
+                process::terminal::escape_json(&format!(
+                    "{:#}",
+                    to_json(&member, &view, &checks, &differences)
+                ))
             ),
             // The cluster that a fenced host reaches is not its own.
             OutputFormat::Text if member.fence.is_some() => show_host(&host, &member),
@@ -72,7 +77,7 @@ impl StatusArgs {
                 show_host(&host, &member);
                 show_cluster(&member, &view);
                 if !member.settings.witness {
-                    show_checks(&member);
+                    show_checks(&member, &checks);
                 }
                 if member.control_plane && faults.is_empty() {
                     let reminder = previous_release::reminder(&host.connect().await?).await?;
@@ -97,8 +102,45 @@ impl StatusArgs {
     }
 }
 
+/// Adds what asks every host, and so is no part of the observation that `wladm apply` polls. Returns the outcome of
+/// each node's sandbox.
+async fn try_cluster(
+    host: &Host,
+    member: &Member,
+    view: &ClusterView,
+    differences: &mut Vec<Difference>,
+) -> BTreeMap<String, Outcome> {
+    // The cluster that such a host reaches may not be its own.
+    if member.fence.is_some() || differences.iter().any(|found| found.repair == Repair::Reject) {
+        return BTreeMap::new();
+    }
+
+    let as_control_plane = async {
+        if !member.control_plane || member.settings.witness || view.error.is_some() {
+            return Vec::new();
+        }
+        let (volumes, serving) =
+            tokio::join!(super::volume::differences(host), model::serving::differences(host));
+        [volumes, serving].concat()
+    };
+    let (found, clocks, sandboxes) = tokio::join!(
+        as_control_plane,
+        model::clocks::differences(host, view),
+        model::sandboxes::check(host, view)
+    );
+
+    differences.extend(found.into_iter().chain(clocks));
+    model::sandboxes::update(differences, &sandboxes);
+    sandboxes
+}
+
 /// Names each field, since the observed state has the configuration with its passwords.
-fn to_json(member: &Member, view: &ClusterView, differences: &[Difference]) -> Value {
+fn to_json(
+    member: &Member,
+    view: &ClusterView,
+    checks: &[(&str, &Outcome)],
+    differences: &[Difference],
+) -> Value {
     let services = member
         .services
         .iter()
@@ -112,9 +154,9 @@ fn to_json(member: &Member, view: &ClusterView, differences: &[Difference]) -> V
         let release = node.report.as_ref().map(|report| &report.release);
         json!({ "name": name, "address": node.address, "ready": node.is_ready, "release": release })
     });
-    let checks = member.checks.iter().map(|(check, outcome)| {
+    let checks = checks.iter().map(|(name, outcome)| {
         let (result, detail) = describe(outcome);
-        json!({ "name": check.name(), "result": result, "detail": detail })
+        json!({ "name": name, "result": result, "detail": detail })
     });
     json!({
         "cluster": view.record.config.name,
@@ -177,15 +219,15 @@ fn show_cluster(member: &Member, view: &ClusterView) {
     }
 }
 
-fn show_checks(member: &Member) {
+fn show_checks(member: &Member, checks: &[(&str, &Outcome)]) {
     if member.checks.is_empty() {
         suggest!("\nThe agent ran no checks. If it is of an earlier release, see `wladm upgrade`.");
     } else {
         println!("\n{:<24}{:<18}DETAIL", "CHECK", "RESULT");
     }
-    for (check, outcome) in &member.checks {
+    for (name, outcome) in checks {
         let (result, detail) = describe(outcome);
-        println!("{:<24}{result:<18}{detail}", check.name());
+        println!("{name:<24}{result:<18}{detail}");
     }
     member.addons.show();
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod conditions;
+pub(crate) mod host;
 pub(crate) mod host_report;
 pub(crate) mod readiness;
 pub(crate) mod round;
@@ -34,6 +35,8 @@ pub(crate) enum Check {
     Service,
     Dns,
     PathMtu,
+    /// For other hosts. This one's `wladm status` observes the same itself.
+    Host,
 }
 
 /// Which checks a command asks for.
@@ -75,8 +78,8 @@ pub(crate) struct Failure {
 }
 
 impl Check {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Store, Self::PodNetwork, Self::Service, Self::Dns, Self::PathMtu];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Store, Self::PodNetwork, Self::Service, Self::Dns, Self::PathMtu, Self::Host];
 
     /// The name in `wladm status` and in the metric's label.
     pub(crate) fn name(self) -> &'static str {
@@ -86,6 +89,7 @@ impl Check {
             Self::Service => "service",
             Self::Dns => "dns",
             Self::PathMtu => "path-mtu",
+            Self::Host => "host",
         }
     }
 
@@ -97,6 +101,7 @@ impl Check {
             Self::Service => "ServiceProblem",
             Self::Dns => "ClusterDNSProblem",
             Self::PathMtu => "PathMTUProblem",
+            Self::Host => "HostProblem",
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use client::{Client, Key, PatchKind, Target, WriteOptions};
+use futures_util::future::OptionFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -67,9 +68,12 @@ impl Checker {
             let node = node.as_ref().map_err(|error| anyhow!("this node cannot be read: {error:#}"))?;
             self.network(host, node, scope).await
         };
-        let (store, network) = tokio::join!(store, network);
+        let own = OptionFuture::from(scope.includes(Check::Host).then(|| super::host::check(host)));
+        let (store, network, own) = tokio::join!(store, network, own);
+
         let mut report = network.unwrap_or_else(|error| all(&Outcome::Pending(format!("{error:#}"))));
         report.extend(store.map(|outcome| (Check::Store, outcome)));
+        report.extend(own.map(|outcome| (Check::Host, outcome)));
         if skipped(&host.cluster.config).is_none() {
             report.extend(self.plugins(host, is_requested).await.map(|outcome| (Check::PodNetwork, outcome)));
         }

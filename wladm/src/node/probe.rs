@@ -48,6 +48,14 @@ pub(crate) async fn api_server(host: &Host, address: SocketAddr) -> Result<()> {
     connect::probe(&client, PROBE_TIMEOUT).await.with_context(|| format!("https://{address}/readyz"))
 }
 
+/// The URL of `path` on the service's health endpoint, which is on `port` unless a flag moves it.
+pub(crate) fn ops_url(service: &Service, port: u16, path: &str) -> String {
+    match service.arguments.iter().find_map(|flag| flag.strip_prefix("--ops-bind-address=")) {
+        Some(address) => format!("http://{}{path}", on_loopback(address)),
+        None => format!("http://127.0.0.1:{port}{path}"),
+    }
+}
+
 /// Takes the verdict of the first endpoint that is served. If none is, the error is that of Windlass's own.
 async fn component(service: &Service, query: &str) -> Result<()> {
     let mut unserved = Ok(());
@@ -63,10 +71,7 @@ async fn component(service: &Service, query: &str) -> Result<()> {
 /// The URL of a service's readiness as its flags have it, then those of upstream's binary, which may run in its place.
 fn endpoints(service: &Service) -> Vec<String> {
     let flag = |prefix: &str| service.arguments.iter().find_map(|one| one.strip_prefix(prefix));
-    let plain = |port: u16, path: &str| match flag("--ops-bind-address=") {
-        Some(address) => format!("http://{}{path}", on_loopback(address)),
-        None => format!("http://127.0.0.1:{port}{path}"),
-    };
+    let plain = |port: u16, path: &str| ops_url(service, port, path);
     let with_secure = |port: u16, path: &str| {
         let secure_port = flag("--secure-port=").and_then(|port| port.parse().ok()).unwrap_or(port);
         let bound = flag("--bind-address=").and_then(|address| address.parse::<IpAddr>().ok());

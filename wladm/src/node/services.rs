@@ -336,6 +336,10 @@ fn kubelet(host: &Host, filter: &mut FlagFilter) -> Flags {
     }
     if config.has(BuiltIn::PodNetwork) {
         newer.push(("pod-network-config", runtime::cni::proxy_file(host)));
+        // Another runtime may have to pull its sandbox image.
+        if Containerd::on(host).is_some() {
+            newer.push(("try-sandboxes", "true".to_owned()));
+        }
     }
     flags.extend(filter.supported(newer));
     if host.supervisor == Supervisor::Systemd {

@@ -155,6 +155,10 @@ impl Runtime for FakeRuntime {
         let now = state.now();
         let id = format!("sandbox{now}");
         state.calls.push("sandbox".to_owned());
+        let has_sysctls = config.linux.as_ref().is_some_and(|linux| !linux.sysctls.is_empty());
+        if state.failing.contains("sandbox") || has_sysctls && state.failing.contains("sysctls") {
+            return ready(Err(tonic::Status::internal("no shim").into()));
+        }
         let status = PodSandboxStatus {
             id: id.clone(),
             metadata: config.metadata,

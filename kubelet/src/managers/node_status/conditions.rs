@@ -84,7 +84,7 @@ pub(crate) fn merge(
         reason: Some("RunPodSandboxFailed".to_owned()),
         message: before
             .and_then(|before| before.message.clone())
-            .or(Some(format!("the container runtime cannot start any pod sandbox: {error}"))),
+            .or(Some(format!("no pod sandbox can be started: {error}"))),
         last_heartbeat_time: Some(Time(now)),
         last_transition_time: before
             .and_then(|before| before.last_transition_time.clone())

@@ -299,7 +299,7 @@ impl NodeStatusUpdater {
         let before = old.conditions.clone().unwrap_or_default();
         let health = self.shared.node.health.read().clone();
         let is_shutting_down = self.shared.node.shutdown.is_in_progress();
-        let (now, sandbox_error) = (Timestamp::now(), self.shared.node.sandbox_failures.persistent_error());
+        let (now, sandbox_error) = (Timestamp::now(), self.shared.node.sandboxes.persistent_error());
         let own = conditions::generate(&health, is_shutting_down, pressure, &before, now);
         let handlers: Vec<_> = support.handlers.into_iter().map(handler).collect();
         let mut capacity = old.capacity.clone().unwrap_or_default();

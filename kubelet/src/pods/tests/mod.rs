@@ -10,6 +10,7 @@ mod lifecycle;
 mod recovery;
 mod resize;
 mod shutdown;
+mod trial;
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

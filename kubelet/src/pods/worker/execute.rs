@@ -122,6 +122,8 @@ impl PodWorker {
     async fn create_sandbox(&self, pod: &Pod, config: PodSandboxConfig) -> Result<String> {
         let _guard = self.uninterruptible.lock().await;
         sandbox::create(&self.shared, pod, config).await.inspect_err(|error| {
+            self.shared.node.sandboxes.suspect();
+
             let cause = match error {
                 SyncError::Runtime(error) => error.with_code(),
                 other => cri::RuntimeError::internal(error_chain(other)).with_code(),

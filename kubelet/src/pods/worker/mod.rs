@@ -340,6 +340,9 @@ impl PodWorker {
             return Ok(Next::Wait(Some(now + SignedDuration::from_secs(10))));
         }
         if let Err(retry_at) = self.prepare(pod, observed).await {
+            if plan.create_sandbox.is_some() {
+                self.shared.node.sandboxes.suspect();
+            }
             if self.storage.exceeds_attach_limit() && !observed.is_running() {
                 self.fail_at_attach_limit(pod, observed);
                 return Ok(Next::Now);

@@ -29,6 +29,6 @@ fn a_cluster_works_beside_ufw_and_dnsmasq_once_its_ports_are_open() -> Result<()
     ufw("cp1", "prepend allow 6443/tcp")?;
     lab.wladm_on("worker1", &join)?;
     let status = lab.wladm_on("worker1", "status")?;
-    ensure!(status.matches("passed").count() == 5 && status.contains("to 1 other"), "{status}");
+    ensure!(status.matches("passed").count() == 6 && status.contains("to 1 other"), "{status}");
     guard.finish(Ok(()))
 }

@@ -102,12 +102,14 @@ pub(crate) fn sort_causes_first(differences: &mut [Difference]) {
         &[
             "DataDiskMissing",
             "AddressChanged",
+            "ClockSkew",
+            "StoreDiskSlow",
             "StoreDiskFailing",
             "StoreDiskNearlyFull",
             "ReadonlyFilesystem",
         ],
         &["DiskPressure", "MemoryPressure", "PIDPressure"],
-        &["ServiceDown"],
+        &["ServiceDown", "HostProblem"],
         &[],
         &["APIServerNotReady", "ServiceNotReady", "NodeNotReady", "NoNode"],
         &[

@@ -5,7 +5,7 @@
 use super::observed::{
     ClusterView, ControlPlaneView, Member, NOT_INSTALLED, NodeView, Observed, ReleaseState, ServiceView,
 };
-use super::{Change, Difference, Repair, Severity, certificates, quorum};
+use super::{Change, Difference, Repair, Severity, certificates, quorum, sandboxes};
 use crate::cluster::CONTROL_PLANE_LABEL;
 use crate::config::Component;
 use crate::health::host_report::HostReport;
@@ -324,8 +324,13 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
     let mut found =
         Vec::from_iter(node.backups.iter().map(|cause| Difference::fault("BackupFailed", cause, remedy)));
     if !node.is_ready {
+        let next = if node.kubelet_error.is_some() || member.is_some() {
+            "the host is up, so see the logs of its kubelet and container runtime"
+        } else {
+            "start the host, or run `wladm status` there"
+        };
         let remedy = format!(
-            "start the host, or run `wladm status` there. On a control plane, `{why}` shows what the cluster knows",
+            "{next}. On a control plane, `{why}` shows what the cluster knows",
             why = command!("wlctl why node/{}", name)
         );
         let repair = if view.record.config.has_pod_network() { Repair::Wait } else { Repair::Manual };
@@ -359,13 +364,7 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
             node.failing.iter().filter(|(check, _)| **check != Check::PodNetwork || !is_explained());
         found.extend(failing.map(|(_, failure)| relayed(failure, name, view)));
     }
-    if let Some(why) = &node.sandbox_error {
-        found.push(Difference::fault(
-            "SandboxesFail",
-            format!("{name} cannot start pods ({why})"),
-            "see its container runtime's log",
-        ));
-    }
+    found.extend(node.sandbox_error.iter().map(|why| Difference::from(sandboxes::failure(name, why))));
     if member.is_none() {
         found.extend(of_report(name, node.report.as_ref(), view));
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod certificates;
 pub(crate) mod claims;
+pub(crate) mod clocks;
 pub(crate) mod file;
 pub(crate) mod first_run;
 pub(crate) mod health;
@@ -14,7 +15,9 @@ pub(crate) mod labels;
 pub(crate) mod observe;
 pub(crate) mod observed;
 pub(crate) mod quorum;
+pub(crate) mod sandboxes;
 pub(crate) mod serving;
+pub(crate) mod slow_disks;
 pub(crate) mod spec;
 
 mod difference;

@@ -23,6 +23,7 @@ use crate::cluster::record::{self, ClusterRecord};
 use crate::cluster::{self, connect};
 use crate::commands::{addons, backup};
 use crate::config::Component;
+use crate::health::host::missing_foundations;
 use crate::health::host_report::HostReport;
 use crate::health::{Check, Failure, Scope, backups, conditions, readiness, socket};
 use crate::machine::{API_PORT, Machine};
@@ -35,7 +36,7 @@ use crate::node::members::{self, Store};
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::ServiceHealth;
 use crate::node::supervisor::fence::Fence;
-use crate::node::{Service, address, data_links, leaves, release, services};
+use crate::node::{Service, leaves, release, services};
 use crate::orders::action::Running;
 use crate::orders::staging::Manifest;
 use crate::store::history::{LocalHistory, exchange};
@@ -61,15 +62,7 @@ pub(crate) async fn member_with_checks(
     wanted: Option<&Manifest>,
     scope: Scope,
 ) -> Result<Member> {
-    let mut failures = Vec::new();
-    // First, since all else fails without the disk or the address.
-    for (cause, remedy) in data_links::missing_disks(host) {
-        failures.push(Failure::new("DataDiskMissing", cause, remedy));
-    }
-    for problem in address::diagnose(host)? {
-        let (cause, remedy) = problem.split_once(": ").expect("a problem ends with its remedy");
-        failures.push(Failure::new("AddressChanged", cause, remedy));
-    }
+    let mut failures = missing_foundations(host)?;
     let agent_log = format!("see {}", host.supervisor.log(services::AGENT));
     if Containerd::on(host).is_some_and(Containerd::runs_replaced_binary) {
         failures.push(Failure::new(

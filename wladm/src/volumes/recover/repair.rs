@@ -189,6 +189,7 @@ impl<'a> Repairer<'a> {
             volumes: vec![volume.clone()],
             phase: Phase::Committed,
             backup_deadline: None,
+            has_stop_lock: false,
             is_installed: false,
             is_repair: true,
             is_deferred: false,

@@ -1,0 +1,147 @@
+//! Asks kubelets whether they can start a pod, which has them try a sandbox unless they have just created one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::Client;
+use futures_util::future::ready;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Bytes;
+use process::{https, tls};
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+
+use super::Difference;
+use super::observed::ClusterView;
+use crate::config::Component;
+use crate::health::{Failure, Outcome};
+use crate::network::readyz;
+use crate::node::host::Host;
+use crate::node::{probe, services};
+use crate::terminal::excerpt;
+
+/// The reason of the fault, also where the Node's condition reports it.
+pub(super) const REASON: &str = "SandboxesFail";
+const PATH: &str = "/healthz/sandbox";
+/// Above the kubelet's own limit.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a runtime has to finish a restart before it is tried again.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// Nodes that have not responded by then are left out.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(90);
+const MAX_CONCURRENT_NODES: usize = 64;
+const MAX_BODY_BYTES: usize = 8 << 10;
+
+/// A kubelet's response.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "result", content = "message")]
+enum Verdict {
+    Passed(String),
+    Skipped(String),
+    Failed(String),
+}
+
+/// The outcome on each Ready node that has one. An unreachable kubelet is a fault of its own, and one of another
+/// release has no such check.
+pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, Outcome> {
+    let client = host.connect().await.ok().filter(|_| host.machine.control_plane);
+    let ask = async |name: &str| {
+        let body = match &client {
+            Some(client) => through_api_server(client, name).await,
+            None => on_loopback(host).await,
+        };
+        serde_json::from_slice::<Verdict>(&body.ok()?).ok()
+    };
+    let check = async |name: &String| {
+        let mut verdict = ask(name).await?;
+        if matches!(verdict, Verdict::Failed(_)) {
+            sleep(SETTLE_TIME).await;
+            verdict = ask(name).await.unwrap_or(verdict);
+        }
+        Some((name.clone(), outcome(name, &verdict)))
+    };
+
+    let nodes = view.nodes.iter().filter(|(_, node)| node.is_ready && node.report.is_some());
+    let outcomes =
+        stream::iter(nodes.map(|(name, _)| name)).map(check).buffer_unordered(MAX_CONCURRENT_NODES);
+    outcomes.filter_map(ready).take_until(sleep(TOTAL_TIMEOUT)).collect().await
+}
+
+/// Replaces what the Nodes' conditions say, which lags behind, by the `outcomes`.
+pub(crate) fn update(differences: &mut Vec<Difference>, outcomes: &BTreeMap<String, Outcome>) {
+    let is_checked = |found: &Difference| found.host.as_ref().is_some_and(|name| outcomes.contains_key(name));
+    differences.retain(|found| found.failure.reason != REASON || !is_checked(found));
+
+    for (name, outcome) in outcomes {
+        differences.extend(outcome.failure().map(|failure| Difference::from(failure.clone()).on(name)));
+    }
+}
+
+/// The failure of the node `name`, with its kubelet's `error`.
+pub(super) fn failure(name: &str, error: &str) -> Failure {
+    let remedy = format!(
+        "if that names a directory, repair its disk on {name}. Otherwise see the log of its container runtime"
+    );
+    Failure::new(REASON, format!("{name} cannot start pods ({error})"), remedy)
+}
+
+fn outcome(name: &str, verdict: &Verdict) -> Outcome {
+    match verdict {
+        Verdict::Passed(detail) => Outcome::Passed(excerpt(detail)),
+        Verdict::Skipped(why) => Outcome::Skipped(excerpt(why)),
+        Verdict::Failed(error) => Outcome::Failed(failure(name, &excerpt(error))),
+    }
+}
+
+async fn through_api_server(client: &Client, node: &str) -> Result<Bytes> {
+    // A host that has just died must not cost the time that a trial may take.
+    let proxy = format!("/api/v1/nodes/{node}/proxy");
+    readyz::get(client, &format!("{proxy}/livez"), PING_TIMEOUT).await?;
+
+    let request = http::Request::get(format!("{proxy}{PATH}")).body(Default::default())?;
+    let read = async {
+        let body = Limited::new(client.rest().send(request).await?.into_body(), MAX_BODY_BYTES);
+        Ok(body.collect().await.ok().context("the response is incomplete")?.to_bytes())
+    };
+    timeout(TIMEOUT, read).await?
+}
+
+/// A worker may not use the API server's proxy.
+async fn on_loopback(host: &Host) -> Result<Bytes> {
+    let kubelet = services::component(host, Component::Kubelet);
+    let url = probe::ops_url(&kubelet, defaults::port::KUBELET_OPS, PATH);
+
+    let client = https::client(tls::plain_client_config()?, https::Options::default());
+    let request = http::Request::get(url).body(Default::default())?;
+    Ok(https::send(&client, request, |_| true, MAX_BODY_BYTES, TIMEOUT).await?.into_body())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kubelets_response_replaces_its_nodes_condition() {
+        let responses = [
+            ("healed", r#"{"result": "Passed", "message": ""}"#),
+            ("broken", r#"{"result": "Failed", "message": "cannot write to /var/lib/kubelet/pods"}"#),
+        ];
+        let outcomes = responses
+            .map(|(name, body)| (name.to_owned(), outcome(name, &serde_json::from_str(body).unwrap())));
+        let mut differences = Vec::from(
+            ["healed", "broken", "older"].map(|name| Difference::from(failure(name, "stale")).on(name)),
+        );
+
+        update(&mut differences, &outcomes.into());
+        assert_eq!(
+            Vec::from_iter(differences.iter().map(|found| found.failure.cause.as_str())),
+            [
+                "older cannot start pods (stale)",
+                "broken cannot start pods (cannot write to /var/lib/kubelet/pods)"
+            ]
+        );
+    }
+}
