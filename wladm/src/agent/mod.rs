@@ -17,6 +17,7 @@ mod health;
 mod history;
 mod ingress;
 mod ingress_ports;
+mod late_disks;
 mod pause_image;
 mod probe_schedule;
 mod record_sync;
@@ -80,6 +81,8 @@ pub async fn run() -> Result<()> {
     certs::spawn(&client, &current, &drain);
     orders::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
+    let own = current.clone();
+    spawn_restarting(&drain, "late-disks", move || late_disks::run(own.clone()));
     let own = changes.clone();
     spawn_restarting(&drain, "address", move || address::run(own.clone()));
     if current.borrow().settings.witness {

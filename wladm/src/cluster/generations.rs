@@ -22,6 +22,7 @@ pub(crate) enum Feature {
     TraefikRestrictions,
     NodeNames,
     DualStackListeners,
+    ConfinedControlPlane,
 }
 
 /// Each feature, with the first generation that has it by default, its description, and the setting that turns it on in
@@ -93,6 +94,12 @@ const TABLE: &[(Feature, u32, &str, &str)] = &[
         6,
         "listeners on 0.0.0.0 that also serve IPv6",
         "kubelet: `--address=::`; API server: `--bind-address=::`",
+    ),
+    (
+        Feature::ConfinedControlPlane,
+        6,
+        "systemd's confinement of the control plane",
+        "[drop-ins of your own](../install/install.md#confinement)",
     ),
 ];
 

@@ -85,6 +85,14 @@ impl Supervisor {
         }
     }
 
+    /// Starts the services that a missing disk has held back, and returns their names. A lab's init keeps trying.
+    pub(crate) fn start_held_back(self) -> Result<Vec<String>> {
+        match self {
+            Self::Systemd => systemd::start_held_back(),
+            Self::Lab => Ok(Vec::new()),
+        }
+    }
+
     /// The installed services.
     pub(crate) fn observe(self) -> Result<Vec<ServiceHealth>> {
         match self {

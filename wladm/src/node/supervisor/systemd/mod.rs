@@ -1,23 +1,28 @@
 //! Services under systemd: the unit `windlass-NAME.service`, and a drop-in with its binary and flags.
 
-use std::fs;
+mod confinement;
+mod disks;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use sha2::{Digest, Sha256};
 
+pub(super) use self::disks::start_held_back;
 use super::ServiceHealth;
+use crate::cluster::generations::Feature;
 use crate::command::run;
 use crate::config::Component;
 use crate::files;
+use crate::node::host::Host;
 use crate::node::services::CONTAINERD;
 use crate::node::{Service, http_proxy, pod_traces};
-use crate::text::hex;
 
 macro_rules! units {
     ($($name:literal),*) => {
-        [$(($name, include_str!(concat!("../../../../deploy/systemd/windlass-", $name, ".service")))),*]
+        [$(($name, include_str!(concat!("../../../../../deploy/systemd/windlass-", $name, ".service")))),*]
     };
 }
 
@@ -39,31 +44,27 @@ const UNITS: [(&str, &str); 11] = units![
 const LOCAL: &str = "/etc/systemd/system";
 /// Lets the kubelet delay a shutdown for its grace period; logind's default is 5 s.
 const LOGIND: &str = "/etc/systemd/logind.conf.d/windlass.conf";
+/// The node keeps running without the package windlass, on whose removal apt would offer to remove its dependencies.
+const APT: &str = "/etc/apt/apt.conf.d/50windlass";
+const APT_TEXT: &str = r#"// Written by wladm, and removed by `wladm reset`. This host's node needs these packages.
+APT::NeverAutoRemove {
+  "^(containerd|containerd\.io|runc|containernetworking-plugins|nftables|iproute2|kmod)$";
+  "^(ca-certificates|dbus|e2fsprogs|restic|rsync)$";
+};
+"#;
 /// How long the kubelet waits for the API server after its shutdown grace period.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn start(services: &[Service]) -> Result<()> {
+    let host = Host::open()?;
+
     // An API server with a shutdown delay still needs its store.
     let (store, others): (Vec<_>, Vec<_>) =
         services.iter().partition(|one| one.name == Component::Store.name());
     for service in others.into_iter().chain(store) {
-        let (name, unit) = (&service.name, unit(&service.name));
-        let text =
-            UNITS.iter().find(|(own, _)| own == name).with_context(|| format!("no unit for {name}"))?.1;
-        files::write_secret(&Path::new(LOCAL).join(&unit), text)?;
-        if let Some(text) = needed_delay(service).filter(|needed| *needed > logind_delay()).map(logind_text)
-            && files::write_public(Path::new(LOGIND), text)?
-        {
-            // Fails on a host without logind, where the kubelet warns.
-            let _ = systemctl(&["kill", "--kill-who=main", "--signal=HUP", "systemd-logind"]);
-        }
-        // Stopped first: a command that is killed after the write must not leave the old process running.
-        let command = drop_in_text(service, &http_proxy::variables(name)?);
-        if files::read_optional(&drop_in(name))?.is_some_and(|present| present != command) {
-            systemctl(&["stop", &unit])?;
-        }
-        files::write_secret(&drop_in(name), command)?;
+        install(&host, service)?;
     }
+
     let units: Vec<_> = services.iter().map(|service| unit(&service.name)).collect();
     let units: Vec<_> = units.iter().map(String::as_str).collect();
     if units.is_empty() {
@@ -74,12 +75,53 @@ pub(super) fn start(services: &[Service]) -> Result<()> {
     systemctl(&[&["start", "--no-block"], &units[..]].concat()).map(drop)
 }
 
+/// Writes the service's files, and stops it if they change how it runs.
+fn install(host: &Host, service: &Service) -> Result<()> {
+    let name = &service.name;
+    write_unit(host, &Path::new(LOCAL).join(unit(name)), unit_text(name)?)?;
+
+    if let Some(text) = needed_delay(service).filter(|needed| *needed > logind_delay()).map(logind_text)
+        && files::write_public(Path::new(LOGIND), text)?
+    {
+        // Fails on a host without logind, where the kubelet warns.
+        let _ = systemctl(&["kill", "--kill-who=main", "--signal=HUP", "systemd-logind"]);
+    }
+    if name == Component::Kubelet.name() && Path::new(APT).parent().is_some_and(Path::exists) {
+        files::write_public(Path::new(APT), APT_TEXT)?;
+    }
+
+    // Stopped first: a command that is killed after the write must not leave the old process running.
+    let text = drop_in_text(host, service)?;
+    if files::read_optional(&drop_in(name))?.is_some_and(|present| present != text) {
+        systemctl(&["stop", &unit(name)])?;
+    }
+    write_unit(host, &drop_in(name), &text)
+}
+
+/// systemd shows a unit to all users anyway, and warns if its file is private. The CIS benchmark asks for that.
+fn write_unit(host: &Host, path: &Path, text: &str) -> Result<()> {
+    if host.cluster.config.is_hardened() {
+        return files::write_secret(path, text).map(drop);
+    }
+
+    // An earlier release has left the file private.
+    files::write_public(path, text)?;
+    fs::set_permissions(path, Permissions::from_mode(0o644))
+        .with_context(|| format!("cannot change the mode of {}", path.display()))
+}
+
+fn unit_text(name: &str) -> Result<&'static str> {
+    let found = UNITS.into_iter().find(|(own, _)| *own == name);
+    Ok(found.with_context(|| format!("no unit for {name}"))?.1)
+}
+
 pub(super) fn retain(keep: &dyn Fn(&str) -> bool) -> Result<()> {
     let unwanted: Vec<_> = installed().rev().filter(|name| !keep(name)).collect();
     for name in &unwanted {
         systemctl(&["disable", "--now", "--quiet", &unit(name)])?;
         if *name == "kubelet" {
             files::remove(Path::new(LOGIND))?;
+            files::remove(Path::new(APT))?;
         }
         // The drop-in first: it marks the service as installed, and `disable` fails without the unit.
         files::remove(&drop_in(name))?;
@@ -110,15 +152,7 @@ pub(super) fn restart(name: &str) -> Result<()> {
 }
 
 pub(super) fn start_after_mount() -> Option<String> {
-    start_dependents_of_mounts(&Vec::from_iter(installed()))
-}
-
-/// `Restart=` does not repeat a start whose dependency has failed.
-fn start_dependents_of_mounts(installed: &[&str]) -> Option<String> {
-    let dependents =
-        UNITS.iter().filter(|(name, text)| installed.contains(name) && text.contains("RequiresMountsFor="));
-    let units = Vec::from_iter(dependents.map(|(name, _)| format!("windlass-{name}")));
-    (!units.is_empty()).then(|| format!("systemctl start {}", units.join(" ")))
+    disks::start_command(&Vec::from_iter(installed()))
 }
 
 pub(super) fn observe() -> Result<Vec<ServiceHealth>> {
@@ -206,30 +240,36 @@ fn logind_text(delay: Duration) -> String {
     format!("[Login]\nInhibitDelayMaxSec={}ms\n", delay.as_millis())
 }
 
-/// The text changes with the `variables` of the unit's environment file, but does not hold them: any user can read a
-/// unit's `Environment`, and a proxy's URL may have a password.
-fn drop_in_text(service: &Service, variables: &[(String, String)]) -> String {
-    let pairs = String::from_iter(variables.iter().flat_map(|(name, value)| [name, "=", value, "\n"]));
-    let environment = if pairs.is_empty() {
-        String::new()
-    } else {
-        format!("# EnvironmentFile: sha256:{}\n", hex(&Sha256::digest(pairs)))
-    };
+fn drop_in_text(host: &Host, service: &Service) -> Result<String> {
+    let mut text = "# Written by wladm; change flags with `wladm config apply`.\n".to_owned();
+
+    // The text must change with the proxy's variables, and reveal nothing of a password in them.
+    if http_proxy::is_used_by(&service.name)
+        && let Ok(file) = host.path(http_proxy::FILE).metadata()
+    {
+        text +=
+            &format!("# EnvironmentFile: inode {} of {}.{}\n", file.ino(), file.mtime(), file.mtime_nsec());
+    }
+
+    let dependencies = disks::dependencies(&host.root, service, unit_text(&service.name)?);
+    if !dependencies.is_empty() {
+        text += &format!("[Unit]\n{dependencies}");
+    }
+
+    text += "[Service]\n";
+    if host.cluster.defaults_to(Feature::ConfinedControlPlane) {
+        text += &confinement::settings(service);
+    }
+
     let binary = service.binary.to_string_lossy();
     let words = std::iter::once(&*binary).chain(service.arguments.iter().map(String::as_str));
     let command = words.map(quoted).collect::<Vec<_>>().join(" \\\n  ");
-    let mounts = String::from_iter(service.arguments.iter().filter_map(|flag| mount_dependency(flag)));
-    format!(
-        "# Written by wladm; change flags with `wladm config apply`.\n{environment}{mounts}[Service]\nExecStart=\nExecStart={command}\n"
-    )
+    Ok(format!("{text}ExecStart=\nExecStart={command}\n"))
 }
 
-/// Keeps the kubelet from filling the mount point of a missing disk. Its unit names only the default directory.
-fn mount_dependency(flag: &str) -> Option<String> {
-    let directory = ["--local-volume-dir=", "--root-dir="].iter().find_map(|name| flag.strip_prefix(name))?;
-    // Only command lines expand variables.
-    let path = quoted(&Path::new("/").join(directory).to_string_lossy()).replace("$$", "$");
-    Some(format!("[Unit]\nRequiresMountsFor={path}\n"))
+/// A path in a list of paths. Only command lines expand variables.
+fn quoted_path(path: &Path) -> String {
+    quoted(&path.to_string_lossy()).replace("$$", "$")
 }
 
 /// One word of a command line, safe from the splitting and expansion of systemd.service(5).
@@ -248,7 +288,7 @@ mod tests {
 
     #[test]
     fn logind_waits_for_the_configured_grace_period() {
-        let (mut host, kubelet) = (crate::node::host::Host::example(Path::new("/")), Component::Kubelet);
+        let (mut host, kubelet) = (Host::example(Path::new("/")), Component::Kubelet);
         host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=240s".to_owned()]);
         let text = needed_delay(&crate::node::services::component(&host, kubelet)).map(logind_text);
         assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=243000ms\n"));
@@ -268,33 +308,42 @@ mod tests {
     }
 
     #[test]
-    fn services_need_their_disks_and_a_start_after_a_late_mount() {
-        let mut service = crate::node::services::agent(&crate::node::host::Host::example(Path::new("/")));
-        service.arguments.push("--local-volume-dir=mnt/my $ssd/1%".to_owned());
-        let text = drop_in_text(&service, &[]);
-        assert!(text.contains("\n[Unit]\nRequiresMountsFor=\"/mnt/my $ssd/1%%\"\n[Service]\n"), "{text}");
-        assert_eq!(from_drop_in(&service.name, &text), Some(service));
-
-        let on_worker = start_dependents_of_mounts(&["containerd", "agent", "kubelet"]);
-        assert_eq!(on_worker.as_deref(), Some("systemctl start windlass-containerd windlass-kubelet"));
-        assert_eq!(start_dependents_of_mounts(&["agent"]), None);
-    }
-
-    #[test]
     fn flags_reach_the_binary_as_written() {
         assert_eq!(quoted(r#"--a=x<10% "$HOME" \n"#), r#""--a=x<10%% \"$$HOME\" \\n""#);
     }
 
     #[test]
     fn a_drop_in_is_read_back_as_it_was_written() {
-        let mut service = crate::node::services::agent(&crate::node::host::Host::example(Path::new("/")));
-        service.arguments.push(r#"--a=x<10% "$HOME" \n \"#.to_owned());
-        let texts = ["http://u:hunter2@p", "http://q"]
-            .map(|url| drop_in_text(&service, &[("HTTPS_PROXY".into(), url.into())]));
-        assert!(texts[0] != texts[1] && !texts[0].contains("hunter2"), "{texts:?}");
-        for text in texts.into_iter().chain([drop_in_text(&service, &[])]) {
-            assert_eq!(from_drop_in(&service.name, &text).as_ref(), Some(&service));
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let mut service = crate::node::services::component(&host, Component::Apiserver);
+        service.arguments.push(r#"--audit-log-path=/a/x<10% "$HOME" \n \/log"#.to_owned());
+
+        for (defaults, is_confined) in [(5, false), (crate::cluster::generations::CURRENT_DEFAULTS, true)] {
+            host.cluster.defaults = defaults;
+            let text = drop_in_text(&host, &service).unwrap();
+            assert_eq!(text.contains("ProtectSystem"), is_confined);
+            assert_eq!(
+                from_drop_in(&service.name, &text),
+                Some(Service { after: Vec::new(), ..service.clone() })
+            );
         }
+    }
+
+    #[test]
+    fn a_drop_in_changes_with_the_proxy_and_is_no_function_of_its_password() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::example(root.path());
+        let service = crate::node::services::component(&host, Component::Apiserver);
+
+        let [first, unchanged, second, third] = ["hunter2", "hunter2", "other", "hunter2"].map(|password| {
+            let file = host.path(http_proxy::FILE);
+            files::write_secret(&file, format!("HTTPS_PROXY=http://u:{password}@p")).unwrap();
+            // The link keeps a later file from getting this one's inode within a tick of the clock.
+            _ = fs::hard_link(&file, root.path().join(password));
+            drop_in_text(&host, &service).unwrap()
+        });
+        assert!(first == unchanged && first != second && second != third && first != third, "{first}");
     }
 
     #[test]
@@ -310,8 +359,7 @@ mod tests {
 
     #[test]
     fn every_service_has_a_unit() {
-        let (mut host, binaries) =
-            (crate::node::host::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
+        let (mut host, binaries) = (Host::example(Path::new("/")), tempfile::tempdir().unwrap());
         host.binaries.directory = binaries.path().to_owned();
         fs::write(binaries.path().join("windlass-ingress"), "").unwrap();
         host.cluster.defaults = crate::cluster::generations::CURRENT_DEFAULTS;
