@@ -44,6 +44,8 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const LOCKED: &str = "repository is already locked";
 /// How restic begins to say that its list of snapshots is incomplete. It still exits with 0.
 const UNLISTED: [&str; 2] = ["could not load snapshot", "Ignoring "];
+/// How restic's response to a signal ends. It begins with a terminal's control sequence.
+const INTERRUPTED: &str = "received, cleaning up";
 /// restic's exit code for a snapshot that lacks files.
 const INCOMPLETE: i32 = 3;
 
@@ -433,7 +435,8 @@ impl Exit {
 
     /// restic's verdict, and the first error that led to it.
     fn summary(&self) -> String {
-        let mut lines = self.stderr.lines().map(str::trim).filter(|line| !line.is_empty());
+        let is_informative = |line: &&str| !line.is_empty() && !line.ends_with(INTERRUPTED);
+        let mut lines = self.stderr.lines().map(str::trim).filter(is_informative);
         let mut first = lines.next().unwrap_or_default().to_owned();
         if first.ends_with(':') {
             first = format!("{first} {}", lines.next().unwrap_or_default());

@@ -261,7 +261,8 @@ fn a_lock_stays_while_its_process_lives_and_no_longer() {
 
     let stop = |_| if locks() == 0 { Ok(()) } else { Err(anyhow::anyhow!("the disk is full")) };
     let error = repository.back_up(parent.path(), &tags, 0, &stop).unwrap_err();
-    assert!(error.to_string().contains("the disk is full"), "{error:#}");
+    let error = error.to_string();
+    assert!(error.contains("the disk is full") && !error.contains("cleaning up"), "{error}");
 
     assert!(repository.forget(&[&id]).unwrap());
     assert_eq!((locks(), repository.list().unwrap().len(), fixture.files("snapshots").len()), (0, 0, 1));
