@@ -243,6 +243,7 @@ pub(crate) async fn start_services(host: &Host, progress: &mut Progress) -> Resu
     services::dropped_flags(host).for_each(|warning| progress.note(&warning));
     let wanted = services::desired(host);
     host.supervisor.start_in_background(wanted.clone()).await?;
+    host.supervisor.set_unit_modes(host)?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))
 }
 

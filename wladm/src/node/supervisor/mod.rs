@@ -10,6 +10,7 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
 use super::Service;
+use super::host::Host;
 
 /// The PATH of services, as systemd sets it.
 pub const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -59,6 +60,14 @@ impl Supervisor {
     /// As [`Self::start`], on another thread: a server that is replaced waits for this command's connections to close.
     pub(crate) async fn start_in_background(self, services: Vec<Service>) -> Result<()> {
         tokio::task::spawn_blocking(move || self.start(&services)).await?
+    }
+
+    /// Gives the services' files the mode of the profile of `host`, which may be newer than the one on its disk.
+    pub(crate) fn set_unit_modes(self, host: &Host) -> Result<()> {
+        match self {
+            Self::Systemd => systemd::set_unit_modes(host),
+            Self::Lab => Ok(()),
+        }
     }
 
     /// Stops and uninstalls the services for which `keep` is false.

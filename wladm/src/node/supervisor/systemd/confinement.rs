@@ -49,10 +49,11 @@ pub(super) fn settings(service: &Service) -> String {
         text += &format!("CapabilityBoundingSet={STORE_CAPABILITIES}\n");
     }
 
-    // systemd can make only a directory writable that exists. The `+` runs a command outside the confinement.
+    // systemd can make only a directory writable that exists. The `+` lets a command write anywhere, and the `-` lets
+    // that command start while the directory is missing.
     for directory in written_directories(service) {
         text += &format!("ExecStartPre=+/bin/mkdir -p -m 700 {}\n", quoted(&directory.to_string_lossy()));
-        text += &format!("ReadWritePaths={}\n", quoted_path(&directory));
+        text += &format!("ReadWritePaths={}\n", quoted_path(Path::new(&format!("-{}", directory.display()))));
     }
     text
 }
@@ -81,8 +82,8 @@ mod tests {
     #[test]
     fn a_service_may_write_where_its_flags_say() {
         for (component, flag, expected) in [
-            (Component::Store, "--wal-dir=/mnt/wal", &["\"/var/lib/windlass/store\"", "\"/mnt/wal\""][..]),
-            (Component::Apiserver, "--audit-log-path=/var/log/my $1%/a.log", &["\"/var/log/my $1%%\""]),
+            (Component::Store, "--wal-dir=/mnt/wal", &["\"-/var/lib/windlass/store\"", "\"-/mnt/wal\""][..]),
+            (Component::Apiserver, "--audit-log-path=/var/log/my $1%/a.log", &["\"-/var/log/my $1%%\""]),
             (Component::Apiserver, "--audit-log-path=-", &[]),
             (Component::Apiserver, "--audit-log-path=/dev/stdout", &[]),
             (Component::Scheduler, "--v=4", &[]),

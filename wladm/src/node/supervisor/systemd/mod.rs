@@ -98,15 +98,20 @@ fn install(host: &Host, service: &Service) -> Result<()> {
     write_unit(host, &drop_in(name), &text)
 }
 
-/// systemd shows a unit to all users anyway, and warns if its file is private. The CIS benchmark asks for that.
 fn write_unit(host: &Host, path: &Path, text: &str) -> Result<()> {
-    if host.cluster.config.is_hardened() {
-        return files::write_secret(path, text).map(drop);
-    }
-
-    // An earlier release has left the file private.
     files::write_public(path, text)?;
-    fs::set_permissions(path, Permissions::from_mode(0o644))
+    set_mode(host, path)
+}
+
+pub(super) fn set_unit_modes(host: &Host) -> Result<()> {
+    let mut paths = installed().flat_map(|name| [Path::new(LOCAL).join(unit(name)), drop_in(name)]);
+    paths.try_for_each(|path| set_mode(host, &path))
+}
+
+/// systemd shows a unit to all users anyway, and warns if its file is private. The CIS benchmark asks for that.
+fn set_mode(host: &Host, path: &Path) -> Result<()> {
+    let mode = if host.cluster.config.is_hardened() { 0o600 } else { 0o644 };
+    fs::set_permissions(path, Permissions::from_mode(mode))
         .with_context(|| format!("cannot change the mode of {}", path.display()))
 }
 
