@@ -34,7 +34,7 @@ pub(crate) struct SavedCopy {
     pub group: Option<String>,
     /// Where the data is, if the section has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot: Option<Snapshot>,
+    pub snapshot: Option<Box<Snapshot>>,
     /// Why there was no staging copy, if the pods were therefore paused for the whole copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstaged: Option<String>,

@@ -75,7 +75,7 @@ impl Entry {
 
     /// Where the data is, if not in the archive.
     pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
-        self.copy()?.snapshot.as_ref()
+        self.copy()?.snapshot.as_deref()
     }
 
     /// Why a local volume was not saved.

@@ -111,7 +111,7 @@ impl Sink for Snapshots<'_> {
             disk.has_leftovers |= stored.is_err();
         }
         match stored {
-            Ok(snapshot) => copy.snapshot = Some(snapshot),
+            Ok(snapshot) => copy.snapshot = Some(Box::new(snapshot)),
             Err(error) if used >= limit => return Ok(Err(Unsaved { cause: Cause::Share, error })),
             Err(error) => {
                 // Without a repository, the other volumes' pods would be paused in vain.
