@@ -71,9 +71,8 @@ impl Stream {
             let altered =
                 altered.ok_or_else(|| unreadable.unwrap_or(anyhow!("the repository does not have it")))?;
             bail!(
-                "a repair or rewrite has changed its files: choose another archive, or see what is left with \
-                 `restic restore {:.8}`",
-                altered.id
+                "a repair or rewrite has changed its files: choose another archive, or see what is left with `{}`",
+                command!("restic restore {}", altered.id.get(..8).unwrap_or(&altered.id))
             );
         };
 
