@@ -174,7 +174,9 @@ impl State {
             after_last(INTERVAL_WHILE_FAILING)
         } else {
             // A pod often waits a moment for a volume, and then starts.
-            Some(self.suspected? + FRESH).max(after_last(INTERVAL_WHILE_PASSING))
+            let interval =
+                if self.streak.is_some() { INTERVAL_WHILE_FAILING } else { INTERVAL_WHILE_PASSING };
+            Some(self.suspected? + FRESH).max(after_last(interval))
         }
     }
 

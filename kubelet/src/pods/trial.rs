@@ -31,8 +31,7 @@ const RESERVED_ADDRESSES: usize = 3;
 /// Runs each trial that is due. Never returns.
 pub(crate) async fn run(pods: PodWorkers) {
     let shared = pods.shared();
-    let has_leftovers = shared.settings.pod_directory(UID).exists();
-    if has_leftovers && let Err(error) = remove(shared).await {
+    if let Err(error) = remove_leftovers(shared).await {
         warn!("cannot remove the sandbox of an interrupted trial: {error:#}");
     }
 
@@ -53,6 +52,8 @@ async fn attempt(pods: &PodWorkers) -> Result<Verdict> {
         return Ok(Verdict::Skipped(why));
     }
 
+    remove_leftovers(shared).await?;
+
     let config = shared.settings.pod_network_config.as_deref().filter(|_| shared.settings.try_sandboxes);
     let Some(addresses) = config.and_then(addresses_of_own_network) else {
         let created = create_directories(shared, &pod(false)).await;
@@ -66,7 +67,6 @@ async fn attempt(pods: &PodWorkers) -> Result<Verdict> {
         |pod: &&Option<_>| pod.as_deref().is_none_or(|pod| !spec::on_host_network(spec::of(pod)));
     let is_full = pods.unfinished().iter().filter(needs_address).count() + 1 >= addresses;
 
-    remove(shared).await?;
     let created = create(shared, &pod(is_full)).await;
     let removed = remove(shared).await;
     created.and(removed)?;
@@ -146,7 +146,11 @@ async fn create_directories(shared: &Shared, pod: &Pod) -> Result<()> {
     Ok(())
 }
 
-/// Removes all that a trial creates. The pod's directory goes last, since it shows a restarted kubelet that there is more.
+async fn remove_leftovers(shared: &Shared) -> Result<()> {
+    if shared.settings.pod_directory(UID).exists() { remove(shared).await } else { Ok(()) }
+}
+
+/// Removes all that a trial creates. The pod's directory goes last, since it shows that there are leftovers.
 async fn remove(shared: &Shared) -> Result<()> {
     let filter = PodSandboxFilter { label_selector: labels::selector(UID), ..PodSandboxFilter::default() };
     let listed = shared.runtime.list_pod_sandbox(ListPodSandboxRequest { filter: Some(filter) }).await;

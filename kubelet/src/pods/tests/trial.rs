@@ -159,3 +159,16 @@ async fn a_restarted_kubelet_removes_an_interrupted_trial() {
     settle().await;
     assert_eq!(leftovers(&node, &pods).await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn plain_pods_that_find_no_address_do_not_fail_a_node_that_passes_its_trials() {
+    let (_node, pods) = start(true).await;
+    let health = &pods.shared().node.sandboxes;
+
+    for uid in ["a", "b"].repeat(60) {
+        health.plain_pod_failed(uid, "no IP addresses available");
+        health.suspect();
+        pass(5).await;
+        assert_eq!(health.persistent_error(), None);
+    }
+}

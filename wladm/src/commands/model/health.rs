@@ -345,6 +345,12 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
         found.extend(node.problems.iter().cloned().map(Difference::from));
     }
     if !node.is_ready {
+        // The agent outlives a kubelet that has stopped, but not its host.
+        let last = node.failing.get(&Check::Host).filter(|_| member.is_none());
+        found.extend(last.map(|failure| {
+            let cause = format!("its agent last reported that {}", failure.cause);
+            relayed(&Failure { cause, ..failure.clone() }, name, view)
+        }));
         return found;
     }
     if !node.missed_by.is_empty() {

@@ -51,7 +51,8 @@ pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, O
     let ask = async |name: &str| {
         let body = match &client {
             Some(client) => through_api_server(client, name).await,
-            None => on_loopback(host).await,
+            None if name == host.machine.name => on_loopback(host).await,
+            None => return None,
         };
         serde_json::from_slice::<Verdict>(&body.ok()?).ok()
     };

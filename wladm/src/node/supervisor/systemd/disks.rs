@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{UNITS, confinement, installed, quoted_path, systemctl, unit};
 use crate::files::below;
-use crate::node::Service;
+use crate::node::{Service, mounts};
 
 const REQUIREMENT: &str = "RequiresMountsFor=";
 
@@ -18,8 +18,13 @@ pub(super) fn dependencies(root: &Path, service: &Service, unit: &str) -> String
     let mut text = String::new();
 
     for link in &named {
-        if let Ok(target) = below(root, link).read_link() {
-            text += &format!("{REQUIREMENT}{}\n", quoted_path(&link.with_file_name("").join(target)));
+        // `resolve` follows no link to a disk that is missing.
+        let linked = below(root, link).read_link().ok().map(|target| link.with_file_name(target));
+        let target = mounts::resolve(root, linked.as_ref().unwrap_or(link));
+        if target != *link {
+            text += &format!("{REQUIREMENT}{}\n", quoted_path(&target));
+        }
+        if linked.is_some() {
             // systemd knows nothing of a missing disk that is not in fstab, and would restart the service without end.
             text += &format!("ConditionPathExists={}\n", link.display());
         }
