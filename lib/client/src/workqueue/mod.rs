@@ -2,6 +2,7 @@
 //! added, is never processed by two workers at a time, and is retried with back-off. Namespaces are served
 //! round-robin, and a panic or an overrun affects one key alone.
 
+mod clock;
 mod metrics;
 mod supervise;
 
@@ -18,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, info_span, warn};
 
+use self::clock::StepDetector;
 use self::metrics::QueueMetrics;
 pub use self::supervise::ReconcileFailure;
 use self::supervise::{MAX_RECONCILE_TIME, Work, supervise};
@@ -65,6 +67,7 @@ struct State<K> {
     /// When delayed keys become ready; one entry a key, the earliest asked for.
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
+    clock: StepDetector,
     failures: HashMap<K, u32>,
     /// Set by [`WorkQueue::run`].
     metrics: Option<QueueMetrics>,
@@ -100,6 +103,7 @@ impl<K: Clone + Eq + Hash + Ord> Default for WorkQueue<K> {
             report: None,
             delayed: BTreeSet::new(),
             due: HashMap::new(),
+            clock: StepDetector::new(),
             failures: HashMap::new(),
             metrics: None,
         };
@@ -151,7 +155,20 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         self.delayed.insert((when, key));
     }
 
+    /// Queues the delayed keys, and those that a running reconcile may be about to delay.
+    fn end_delays(&mut self) {
+        self.due.clear();
+        let mut keys: Vec<_> = std::mem::take(&mut self.delayed).into_iter().map(|(_, key)| key).collect();
+        keys.extend(self.processing.keys().cloned());
+        keys.into_iter().for_each(|key| self.add(key));
+    }
+
     fn take(&mut self, now: Instant) -> Option<K> {
+        // A delay that was computed from a timestamp is wrong by as much as the clock was.
+        if self.clock.has_stepped(now) {
+            self.end_delays();
+        }
+
         while self.delayed.first().is_some_and(|(when, _)| *when <= now) {
             let (_, key) = self.delayed.pop_first().expect("the first was just seen");
             self.due.remove(&key);
@@ -212,7 +229,8 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
         self.0.1.notify_one();
     }
 
-    /// Queues the key after a delay. Of several delays, the one that ends first counts.
+    /// Queues the key after a delay. Of several delays, the one that ends first counts. A step of the wall clock ends
+    /// every delay, within 30 seconds.
     pub fn add_after(&self, key: K, delay: Duration) {
         self.0.0.lock().add_at(key, Instant::now() + delay.min(MAX_DELAY));
         self.0.1.notify_one();
@@ -230,7 +248,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                     }
                     return key;
                 }
-                state.delayed.first().map(|(when, _)| *when)
+                state.delayed.first().map(|(when, _)| state.clock.next_check.min(*when))
             };
             match next {
                 None => self.0.1.notified().await,
@@ -412,6 +430,22 @@ mod tests {
         queue.add_after("a", Duration::from_secs(6));
         queue.take().await;
         assert_eq!(start.elapsed(), Duration::from_secs(3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_of_the_wall_clock_ends_delays() {
+        for hours in [-10, 10] {
+            let queue = WorkQueue::new();
+            let start = Instant::now();
+            queue.add_after("a", MAX_DELAY);
+            let step = async {
+                tokio::time::sleep(clock::CHECK_PERIOD * 5 / 2).await;
+                queue.0.0.lock().clock.baseline.0 -= jiff::SignedDuration::from_hours(hours);
+            };
+
+            tokio::join!(queue.take(), step);
+            assert_eq!(start.elapsed(), clock::CHECK_PERIOD * 3);
+        }
     }
 
     #[tokio::test(start_paused = true)]
