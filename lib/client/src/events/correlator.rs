@@ -271,7 +271,7 @@ fn classify(event: &Series, known: &[Series]) -> (Outcome, Option<usize>) {
         return (Outcome::Summarized, repeated);
     }
     let is_similar =
-        |series: &Series| is_alike(series) && event.last.duration_since(series.last) <= SIMILAR_WITHIN;
+        |series: &Series| is_alike(series) && event.last.duration_since(series.last).abs() <= SIMILAR_WITHIN;
     let combined = known.iter().position(|series| series.is_combined && is_similar(series));
     // client-go keeps nine messages of either type. Each warning may name another field to fix.
     let max_messages = if event.kind == EventType::Normal { 9 } else { SPAM_BURST as usize };

@@ -255,3 +255,19 @@ async fn a_rate_applies_after_its_burst() {
         assert_eq!(start.elapsed(), Duration::from_secs(seconds));
     }
 }
+
+#[test]
+fn events_from_before_a_step_back_of_the_clock_are_not_similar() {
+    let mut correlator = Correlator::default();
+    let mut record = |pod: u32, time: &str| {
+        let event =
+            Series::new(object("a", "set"), Normal, "Created", format!("pod {pod}"), time.parse().unwrap());
+        correlator.record(&event, Instant::now()).unwrap().0
+    };
+
+    for pod in 0..9 {
+        record(pod, "2026-01-01T10:00:00Z");
+    }
+    assert_eq!(record(9, "2026-01-01T10:00:00Z"), Outcome::Combined);
+    assert_eq!(record(10, "2026-01-01T00:00:00Z"), Outcome::Recorded);
+}
