@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
+use tokio::time::Instant;
 
 use super::metric::milli;
 use crate::flags::HorizontalAutoscalerArgs;
@@ -17,23 +17,17 @@ const MAX_PERIOD: Duration = Duration::from_secs(1800);
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     /// When each replica count was last recommended.
-    recommendations: BTreeMap<i32, Timestamp>,
+    recommendations: BTreeMap<i32, Instant>,
     /// Replicas added, or removed if negative.
-    changes: Vec<(Timestamp, i32)>,
+    changes: Vec<(Instant, i32)>,
     /// The latest change whose size is not known. It may have used up every scale-down policy.
-    pub(super) unknown_change: Option<Timestamp>,
+    pub(super) unknown_change: Option<Instant>,
 }
 
 impl History {
     /// Records a recommendation. Before the first one, the current size stands in for those of the previous leader,
     /// so that leaving it takes a whole window.
-    pub(super) fn recommend(
-        &mut self,
-        replicas: i32,
-        current: i32,
-        default_window: Duration,
-        now: Timestamp,
-    ) {
+    pub(super) fn recommend(&mut self, replicas: i32, current: i32, default_window: Duration, now: Instant) {
         if self.recommendations.is_empty() {
             self.recommendations.insert(current, now);
         }
@@ -41,19 +35,19 @@ impl History {
         self.recommendations.insert(replicas, now);
     }
 
-    pub(super) fn change(&mut self, by: i32, now: Timestamp) {
+    pub(super) fn change(&mut self, by: i32, now: Instant) {
         self.changes.retain(|(time, _)| is_within(*time, MAX_PERIOD, now));
         self.changes.push((now, by));
     }
 
     /// The lowest and the highest of `newest` and the recommendations within the window.
-    fn range(&self, newest: i32, window: Duration, now: Timestamp) -> (i32, i32) {
+    fn range(&self, newest: i32, window: Duration, now: Instant) -> (i32, i32) {
         let recent = self.recommendations.iter().filter(|(_, time)| is_within(**time, window, now));
         recent.fold((newest, newest), |(low, high), (replicas, _)| (low.min(*replicas), high.max(*replicas)))
     }
 
     /// The size at the start of a period that ends now.
-    fn size_before(&self, current: i32, period: Duration, now: Timestamp) -> i64 {
+    fn size_before(&self, current: i32, period: Duration, now: Instant) -> i64 {
         let recent = self.changes.iter().filter(|(time, _)| is_within(*time, period, now));
         (i64::from(current) - recent.map(|(_, by)| i64::from(*by)).sum::<i64>()).clamp(0, i32::MAX.into())
     }
@@ -76,7 +70,7 @@ pub(super) struct Behavior<'a> {
     /// The current replicas, which are within the minimum and the maximum.
     pub(super) current: i32,
     pub(super) min: i32,
-    pub(super) now: Timestamp,
+    pub(super) now: Instant,
 }
 
 impl Behavior<'_> {
@@ -179,6 +173,6 @@ fn seconds(count: i32) -> Duration {
     Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }
 
-fn is_within(time: Timestamp, span: Duration, now: Timestamp) -> bool {
-    now.duration_since(time) < SignedDuration::try_from(span).unwrap_or(SignedDuration::MAX)
+fn is_within(time: Instant, span: Duration, now: Instant) -> bool {
+    now.duration_since(time) < span
 }

@@ -162,6 +162,7 @@ impl Controller {
             pods: &pods,
             readings: &readings,
             now: Timestamp::now(),
+            instant: Instant::now(),
         };
         let (mut plan, mut confirmed) = (plan::plan(&observed, &history, &self.flags), Ok(()));
         if plan.rescale.as_ref().is_some_and(|rescale| rescale.replicas < current) {
@@ -199,12 +200,12 @@ impl Controller {
                 Ok(()) => {
                     info!(%key, from = current, to = rescale.replicas, reason = rescale.reason, "HorizontalPodAutoscaler scaled its target");
                     change = rescale.replicas - current;
-                    history.change(change, observed.now);
+                    history.change(change, observed.instant);
                     report.rescaled(&rescale, allows_zero);
                 }
                 Err(error) => {
                     if error.is_outcome_unknown() {
-                        history.unknown_change = Some(Timestamp::now());
+                        history.unknown_change = Some(Instant::now());
                     }
                     report.failed_rescale(&rescale, &error.to_string());
                 }
@@ -221,7 +222,7 @@ impl Controller {
         let mut states = self.states.lock();
         let history = match states.remove(&autoscaler.key()) {
             Some(state) if state.is_about(autoscaler) => state.history,
-            _ => plan::resume(autoscaler, scale.spec_replicas(), Timestamp::now()),
+            _ => plan::resume(autoscaler, scale.spec_replicas(), Timestamp::now(), Instant::now()),
         };
         let selector = selector::parse(scale.selector()).ok();
         let state = AutoscalerState { autoscaler: autoscaler.clone(), selector, history: history.clone() };
@@ -283,6 +284,7 @@ impl Controller {
                 pods: &pool.pods,
                 readings: &readings,
                 now,
+                instant: Instant::now(),
             };
             let highest = plan::plan(&observed, &History::default(), &self.flags).proposals.into_iter().max();
             proposals.push((highest, pool.pods, readings));

@@ -1,12 +1,14 @@
 //! Decides the size of an autoscaler's target from its metrics and its history.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::Object;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricSpec, MetricStatus,
 };
+use tokio::time::Instant;
 
 use super::behavior::{Behavior, History, tolerance};
 use super::metric::{Metric, MetricError, Reading};
@@ -30,6 +32,8 @@ pub(super) struct Observed<'a> {
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) readings: &'a Result<Readings, SelectionError>,
     pub(super) now: Timestamp,
+    /// The monotonic time, which the history uses so that a step of the clock changes no window.
+    pub(super) instant: Instant,
 }
 
 pub(super) struct Plan {
@@ -49,20 +53,27 @@ pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, replicas: i32,
 }
 
 /// Rebuilds the history from the status, for an autoscaler that this process has not seen before.
-pub(super) fn resume(autoscaler: &HorizontalPodAutoscaler, replicas: i32, now: Timestamp) -> History {
+pub(super) fn resume(
+    autoscaler: &HorizontalPodAutoscaler,
+    replicas: i32,
+    now: Timestamp,
+    instant: Instant,
+) -> History {
     let mut history = History::default();
     if let Some(status) = autoscaler.status.as_ref().filter(|status| status.desired_replicas != 0) {
-        // Stored times are rounded down to the second.
-        let recorded = status.last_scale_time.as_ref();
-        let recorded = recorded.and_then(|time| time.0.checked_add(SignedDuration::from_secs(1)).ok());
+        // A time ahead of our clock counts as now. Stored times are rounded down to the second.
+        let recorded = status.last_scale_time.as_ref().and_then(|time| {
+            let age = Duration::try_from(now.duration_since(time.0)).unwrap_or_default();
+            (instant + Duration::from_secs(1)).checked_sub(age)
+        });
         // The last leader may have ended between scaling and writing the status.
-        history.unknown_change = if replicas < status.desired_replicas { Some(now) } else { recorded };
+        history.unknown_change = if replicas < status.desired_replicas { Some(instant) } else { recorded };
     }
     history
 }
 
 pub(super) fn plan(observed: &Observed<'_>, history: &History, flags: &HorizontalAutoscalerArgs) -> Plan {
-    let Observed { autoscaler, spec_replicas: current, allows_zero, now, .. } = *observed;
+    let Observed { autoscaler, spec_replicas: current, allows_zero, now, instant, .. } = *observed;
     let (spec, report) = (&autoscaler.spec, Report::new(autoscaler, now));
     let mut plan = Plan { rescale: None, report, history: history.clone(), proposals: Vec::new() };
     plan.report.got_scale(current);
@@ -93,8 +104,8 @@ pub(super) fn plan(observed: &Observed<'_>, history: &History, flags: &Horizonta
                 return plan;
             }
         };
-        plan.history.recommend(recommended, current, flags.downscale_stabilization, now);
-        let behavior = Behavior { spec, flags, history: &plan.history, current, min, now };
+        plan.history.recommend(recommended, current, flags.downscale_stabilization, instant);
+        let behavior = Behavior { spec, flags, history: &plan.history, current, min, now: instant };
         let stabilized = behavior.stabilize(recommended);
         let (replicas, limit) = behavior.limit(stabilized);
         plan.report.stabilized(recommended, stabilized);

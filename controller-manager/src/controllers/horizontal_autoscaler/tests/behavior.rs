@@ -79,7 +79,7 @@ fn policies_limit_the_change_within_their_period() {
 #[test]
 fn a_new_leader_does_not_scale_down_early() {
     let restart = |fixture: &mut Fixture, second| {
-        fixture.history = resume(&fixture.autoscaler, fixture.replicas, at(second))
+        fixture.history = resume(&fixture.autoscaler, fixture.replicas, at(second), fixture.instant(second))
     };
     // The window starts again, and only with the first sync that has metrics.
     let mut stabilized = fixture(Value::Null, 4);
@@ -102,4 +102,25 @@ fn a_new_leader_does_not_scale_down_early() {
     play(&mut growing, &[(0, 4, 4)]);
     restart(&mut growing, 20);
     play(&mut growing, &[(20, 8, 8)]);
+}
+
+#[test]
+fn a_step_of_the_clock_changes_no_window() {
+    for skew in [-36_000, 36_000] {
+        let mut fixture = fixture(Value::Null, 4);
+        play(&mut fixture, &[(0, 8, 8)]);
+        fixture.skew = skew;
+        play(&mut fixture, &[(299, 1, 8), (300, 1, 1)]);
+    }
+}
+
+#[test]
+fn a_former_leaders_fast_clock_delays_a_scale_down_by_one_period() {
+    let mut fixture = fixture(json!({"scaleDown": rules("Max", &[("Pods", 1)])}), 10);
+    fixture.skew = 36_000;
+    play(&mut fixture, &[(0, 1, 9)]);
+
+    fixture.skew = 0;
+    fixture.history = resume(&fixture.autoscaler, fixture.replicas, at(10), fixture.instant(10));
+    play(&mut fixture, &[(10, 1, 9), (70, 1, 9), (71, 1, 8)]);
 }

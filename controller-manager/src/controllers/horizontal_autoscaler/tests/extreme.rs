@@ -23,6 +23,7 @@ fn extreme_autoscalers_are_planned() {
             let readings = Ok(autoscaler.spec.metrics.iter().flatten().map(read).collect());
             let pods: Vec<_> = pods(&words).0.iter().map(parse).collect();
             let (spec_replicas, status_replicas, now) = (replicas, replicas, at(0));
+            let instant = tokio::time::Instant::now();
             let observed = Observed {
                 autoscaler: &autoscaler,
                 spec_replicas,
@@ -31,8 +32,9 @@ fn extreme_autoscalers_are_planned() {
                 pods: &pods,
                 readings: &readings,
                 now,
+                instant,
             };
-            plan(&observed, &resume(&autoscaler, replicas, now), &flags);
+            plan(&observed, &resume(&autoscaler, replicas, now, instant), &flags);
         }
     });
 }

@@ -15,6 +15,7 @@ use clap::Parser;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::behavior::History;
 use super::metric::{MetricError, Reading, Sample};
@@ -98,6 +99,9 @@ struct Fixture {
     pods: Vec<Arc<Pod>>,
     history: History,
     allows_zero: bool,
+    start: Instant,
+    /// Seconds by which the wall clock is ahead.
+    skew: i64,
 }
 
 impl Fixture {
@@ -109,7 +113,13 @@ impl Fixture {
             pods,
             history: History::default(),
             allows_zero: false,
+            start: Instant::now(),
+            skew: 0,
         }
+    }
+
+    fn instant(&self, second: i64) -> Instant {
+        self.start + Duration::from_secs(second.try_into().unwrap())
     }
 
     /// Plans, and carries the plan out.
@@ -121,13 +131,14 @@ impl Fixture {
             allows_zero: self.allows_zero,
             pods: &self.pods,
             readings: &readings,
-            now: at(second),
+            now: at(second + self.skew),
+            instant: self.instant(second),
         };
         let flags = Flags::parse_from(["cm", "--kubeconfig=x"]).horizontal_autoscaler;
         let mut plan = plan(&observed, &self.history, &flags);
         self.history = plan.history.clone();
         if let Some(rescale) = &plan.rescale {
-            self.history.change(rescale.replicas - self.replicas, at(second));
+            self.history.change(rescale.replicas - self.replicas, self.instant(second));
             self.replicas = rescale.replicas;
             plan.report.rescaled(rescale, self.allows_zero);
         }
