@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement};
 use k8s_openapi::api::core::v1::ContainerStatus;
 use process::Backoff;
@@ -12,6 +12,8 @@ use crate::pods::{self, Pod};
 
 /// Delay after the first failure; it doubles with each further one without a success between.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
+/// How far a node's clock may be ahead for its times to count.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// The action of the first matching rule of a pod failure policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +81,7 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
         || pods::condition(pod, "Ready").filter(|ready| ready.status == "False").and(pod.times.ready);
     let deleted = || {
         let deletion = pod.deletion.as_ref()?;
-        let grace = jiff::SignedDuration::from_secs(deletion.grace_seconds.unwrap_or(0));
+        let grace = SignedDuration::from_secs(deletion.grace_seconds.unwrap_or(0));
         deletion.deadline.checked_sub(grace).ok()
     };
     pod.times.finished.or_else(unready).or_else(deleted).unwrap_or(pod.created)
@@ -87,20 +89,30 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
 
 /// How long the next pod must wait, given those that have succeeded and failed so far.
 pub(super) fn backoff(succeeded: &[Arc<Pod>], failed: &[Arc<Pod>], now: Timestamp) -> Duration {
-    let last_success = succeeded.iter().map(|pod| finished_at(pod)).max();
+    let last_success =
+        succeeded.iter().map(|pod| finished_at(pod)).filter(|end| !is_far_ahead(*end, now)).max();
     let since = failed
         .iter()
         .map(|pod| finished_at(pod))
         .filter(|end| last_success.is_none_or(|success| *end > success));
     let since: Vec<_> = since.collect();
-    since.iter().max().map_or(Duration::ZERO, |last| remaining_backoff(since.len(), *last, now))
+    since.iter().map(|end| remaining_backoff(since.len(), *end, now)).max().unwrap_or_default()
 }
 
 /// The remaining back-off after that many failures, the latest of which was at `last`.
 pub(super) fn remaining_backoff(failures: usize, last: Timestamp, now: Timestamp) -> Duration {
+    if is_far_ahead(last, now) {
+        return Duration::ZERO;
+    }
+
     let whole = BACKOFF.delay(u32::try_from(failures).unwrap_or(u32::MAX));
     let passed = Duration::try_from(now.duration_since(last)).unwrap_or_default();
     whole.saturating_sub(passed)
+}
+
+/// Whether a time is from a wrong clock. Waiting for it would stop the Job for as long as that clock was ahead.
+fn is_far_ahead(time: Timestamp, now: Timestamp) -> bool {
+    time.duration_since(now) > MAX_CLOCK_SKEW
 }
 
 #[cfg(test)]
@@ -146,5 +158,13 @@ mod tests {
         assert_eq!(backoff(&[], &failed, now), Duration::from_secs(35));
         assert_eq!(backoff(&[pod("d", 0, 92)], &failed, now), Duration::from_secs(5));
         assert_eq!(backoff(&[pod("d", 0, 99)], &failed, now), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_time_from_a_fast_clock_neither_prolongs_nor_ends_the_backoff() {
+        let now = Timestamp::from_second(100).unwrap();
+        assert_eq!(backoff(&[], &[pod("a", 1, 36_000)], now), Duration::ZERO);
+        assert_eq!(backoff(&[], &[pod("a", 1, 36_000), pod("b", 1, 95)], now), Duration::from_secs(15));
+        assert_eq!(backoff(&[pod("a", 0, 36_000)], &[pod("b", 1, 95)], now), Duration::from_secs(5));
     }
 }
