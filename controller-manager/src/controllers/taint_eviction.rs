@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Change, Error, Key, Next, Object, WorkQueue};
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::pods::Pod;
@@ -23,23 +23,19 @@ const WORKERS: usize = 32;
 /// The requeue delay when the live node does not confirm an eviction.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// When a pod is evicted: at once if it does not tolerate a taint, and otherwise when its shortest toleration ends.
-/// `since` gives the time from which a taint has applied to the pod.
-fn plan(
-    tolerations: &[Toleration],
-    taints: &[Taint],
-    since: impl Fn(&Taint) -> Timestamp,
-) -> Option<Timestamp> {
-    let end = |taint: &Taint| {
+/// The time until a pod is evicted: zero if it does not tolerate a taint, and otherwise until its shortest toleration
+/// ends. `age` gives the time for which a taint has applied to the pod.
+fn plan(tolerations: &[Toleration], taints: &[Taint], age: impl Fn(&Taint) -> Duration) -> Option<Duration> {
+    let left = |taint: &Taint| {
         let mut matching = tolerations.iter().filter(|it| api::node::tolerates(it, taint)).peekable();
         let seconds = if matching.peek().is_none() {
             0
         } else {
             matching.filter_map(|it| it.toleration_seconds).min()?
         };
-        Some(since(taint).checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX))
+        Some(Duration::from_secs(seconds.max(0).unsigned_abs()).saturating_sub(age(taint)))
     };
-    taints.iter().filter(|taint| taint.effect == taints::NO_EXECUTE).filter_map(end).min()
+    taints.iter().filter(|taint| taint.effect == taints::NO_EXECUTE).filter_map(left).min()
 }
 
 pub(super) fn register(setup: &mut Setup) {
@@ -72,8 +68,15 @@ pub(super) fn register(setup: &mut Setup) {
 
 struct Controller {
     ctx: Context,
-    /// Pods with a pending eviction: their UID, and when the taint was first seen.
-    pending: Mutex<HashMap<Key, (String, Timestamp)>>,
+    pending: Mutex<HashMap<Key, PendingEviction>>,
+}
+
+#[derive(Clone)]
+struct PendingEviction {
+    uid: String,
+    /// When each NoExecute taint was first seen to apply to the pod, by its key. As upstream, tolerations count from
+    /// then: `timeAdded` and the pod's start time are from clocks that may have been wrong.
+    first_seen: HashMap<String, Instant>,
 }
 
 impl Controller {
@@ -85,30 +88,33 @@ impl Controller {
         let node = self.ctx.caches.node(pods::node_name(&pod));
         let taints = node.as_deref().map(taints::of).unwrap_or_default();
         let tolerations = pod.spec.tolerations.as_deref().unwrap_or_default();
-        let now = Timestamp::now();
-        let known =
-            self.pending.lock().get(&key).filter(|(uid, _)| uid == pod.uid()).map(|(_, since)| *since);
-        let arrived = pod.times.started;
-        let since = |taint: &Taint| {
-            // A taint added by a user has no `timeAdded`, so it counts from when it was first seen.
-            let set = taint.time_added.as_ref().map(|time| time.0);
-            set.map_or(known.unwrap_or(now), |set| set.max(arrived.unwrap_or(set)))
+
+        let now = Instant::now();
+        let known = self.pending.lock().get(&key).filter(|known| known.uid == pod.uid()).cloned();
+        let first_seen = |taint: &Taint| {
+            known.as_ref().and_then(|known| known.first_seen.get(&taint.key)).map_or(now, |at| *at)
         };
-        match plan(tolerations, taints, since) {
+        let age = |taint: &Taint| now.duration_since(first_seen(taint));
+
+        match plan(tolerations, taints, age) {
             None => {
                 if self.pending.lock().remove(&key).is_some() {
                     self.event(&pod, format!("Cancelling deletion of Pod {key}"));
                 }
                 Ok(Next::Wait)
             }
-            Some(time) if time > now => {
-                self.pending.lock().insert(key.clone(), (pod.uid().to_owned(), known.unwrap_or(now)));
-                Ok(Next::After(Duration::try_from(time.duration_since(now)).unwrap_or_default()))
+            Some(left) if !left.is_zero() => {
+                let evicting = taints.iter().filter(|taint| taint.effect == taints::NO_EXECUTE);
+                let first_seen = evicting.map(|taint| (taint.key.clone(), first_seen(taint))).collect();
+                self.pending
+                    .lock()
+                    .insert(key.clone(), PendingEviction { uid: pod.uid().to_owned(), first_seen });
+                Ok(Next::After(left))
             }
             Some(_) => {
                 let node = self.ctx.api::<Node>().get(&Key::new("", pods::node_name(&pod))).await?;
-                let eviction = plan(tolerations, node.as_ref().map(taints::of).unwrap_or_default(), since);
-                if eviction.is_none_or(|time| time > now) {
+                let left = plan(tolerations, node.as_ref().map(taints::of).unwrap_or_default(), age);
+                if left != Some(Duration::ZERO) {
                     return Ok(Next::After(RECHECK_DELAY));
                 }
                 let (reason, message) =
@@ -140,15 +146,15 @@ mod tests {
             toleration_seconds: seconds,
             ..Default::default()
         };
-        let at = |second| Some(Timestamp::from_second(second).unwrap());
+        let left = |seconds| Some(Duration::from_secs(seconds));
         let plan = |tolerations: &[Toleration], taints: &[Taint]| {
-            plan(tolerations, taints, |_| Timestamp::from_second(100).unwrap())
+            plan(tolerations, taints, |_| Duration::from_secs(10))
         };
         let both = [taint("a", "NoExecute"), taint("b", "NoExecute")];
         assert_eq!(plan(&[], &[taint("a", "NoSchedule")]), None);
-        assert_eq!(plan(&[tolerates("a", None)], &both), at(100));
+        assert_eq!(plan(&[tolerates("a", None)], &both), left(0));
         assert_eq!(plan(&[tolerates("a", None), tolerates("b", None)], &both), None);
-        assert_eq!(plan(&[tolerates("a", Some(300)), tolerates("b", Some(60))], &both), at(160));
-        assert_eq!(plan(&[tolerates("a", Some(300)), tolerates("b", None)], &both), at(400));
+        assert_eq!(plan(&[tolerates("a", Some(300)), tolerates("b", Some(60))], &both), left(50));
+        assert_eq!(plan(&[tolerates("a", Some(300)), tolerates("b", None)], &both), left(290));
     }
 }
