@@ -49,7 +49,13 @@ async fn availability(client: &Client, set: &ReplicaSet) -> Result<(), Error> {
     let Ok(selector) = Labels::from_object(&spec.selector) else { return Ok(()) };
     let mut available = live::dependents_of(client, set, &selector).await?;
     let (min_ready_seconds, now) = (spec.min_ready_seconds.unwrap_or(0), Timestamp::now());
-    available.retain(|pod| pods::is_active(pod) && pods::is_available(pod, min_ready_seconds, now));
+    // Before the clock was set back, the status may have counted a pod whose Ready time now lies ahead. No event
+    // would correct it.
+    let is_ahead = |pod: &pods::Pod| pods::ready_since(pod).is_some_and(|since| since > now);
+    available.retain(|pod| {
+        pods::is_active(pod) && (pods::is_available(pod, min_ready_seconds, now) || is_ahead(pod))
+    });
+
     if pods::count(available.len()).unwrap_or(0) < retained_available(set) {
         Err(live::changed(set))
     } else {

@@ -1,6 +1,7 @@
 //! Tests of whole controllers against a fake API server, and their shared fixtures.
 
 mod autoscaler;
+mod clocks;
 mod extreme;
 mod load_balancer;
 mod provider;
