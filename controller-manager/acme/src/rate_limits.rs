@@ -34,6 +34,8 @@ const FALLBACK_DELAY: SignedDuration = SignedDuration::from_hours(6);
 /// A certificate that is due sooner after its issuance has no time for [`FALLBACK_DELAY`].
 const MIN_AGE_FOR_DELAY: SignedDuration = SignedDuration::from_hours(3 * 24);
 const BACKOFF: Backoff = Backoff::new(Duration::from_mins(5), Duration::from_hours(12));
+/// A record that is further ahead is from a wrong clock. Concurrent orders are recorded in any order.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 /// Keeps the ConfigMap below 1 MiB.
 const MAX_RECORDS: usize = 4_000;
 const ENTRY: &str = "orders.json";
@@ -138,11 +140,13 @@ impl History {
     pub(crate) fn admit(&self, order: &Record, weekly_limit: usize) -> Result<(), Error> {
         let is_own = |one: &&Record| one.namespace == order.namespace;
         let is_issued = |one: &&Record| matches!(one.outcome, Outcome::Issued { .. });
-        let same = self.orders.iter().filter(is_own).filter(|one| one.hosts == order.hosts);
+        // A record from the future would delay orders for as long as that clock was ahead, or hide later failures.
+        let earlier = self.orders.iter().filter(|one| one.time.duration_since(order.time) <= MAX_CLOCK_SKEW);
+        let same = earlier.clone().filter(is_own).filter(|one| one.hosts == order.hosts);
         let last = same.clone().rfind(is_issued).map(|one| one.outcome);
         let is_exempt =
             order.is_renewal && matches!(last, Some(Outcome::Issued { renewal }) if renewal <= order.time);
-        let competing = self.orders.iter().filter(|one| !is_exempt && one.is_renewal == order.is_renewal);
+        let competing = earlier.filter(|one| !is_exempt && one.is_renewal == order.is_renewal);
         let own = competing.clone().filter(is_own);
         let window_end = |one: &Record| one.time + ORDER_WINDOW;
         let duplicates = same.clone().filter_map(|one| match one.outcome {
@@ -234,6 +238,18 @@ mod tests {
         );
         assert!(place(history, "b", 0, 100, Outcome::Failed { retry_after: Some(at(900)) }));
         assert_eq!((100..DAY).find(|minute| place(history, "b", 0, *minute, FAILED)), Some(900));
+    }
+
+    #[test]
+    fn an_order_under_a_fast_clock_changes_no_later_backoff() {
+        for outcome in [FAILED, issued(60 * DAY)] {
+            let history = &mut History::default();
+            assert!(place(history, "a", 0, 600, outcome));
+            assert_eq!(
+                Vec::from_iter((0..20).filter(|minute| place(history, "a", 0, *minute, FAILED))),
+                [0, 5, 15]
+            );
+        }
     }
 
     #[test]
