@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::{Client, Config, Credentials, Error, Protocol, Target, WriteOptions};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::{Value, json};
@@ -12,6 +12,10 @@ use crate::names::{ACCOUNT, MANAGER, SYSTEM_NAMESPACE};
 
 /// The requested lifetime of a token, which is also how long a hub may be down without losing its members.
 const TOKEN_SECONDS: i64 = 30 * 24 * 60 * 60;
+/// How far ahead of the hub's clock a new token may be issued.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+/// This close to its expiry, a token is replaced whatever the member's clock shows.
+const MIN_REMAINING_LIFE: SignedDuration = SignedDuration::from_hours(24);
 
 /// A member's URL, CA and token.
 #[derive(Clone, PartialEq, Eq)]
@@ -49,16 +53,20 @@ impl MemberCredentials {
     /// When the token is to be renewed, which is after a tenth of its life, and when it expires. `None` if it does
     /// not say.
     pub(super) fn validity(&self) -> Option<(Timestamp, Timestamp)> {
-        let claims = URL_SAFE_NO_PAD.decode(self.token.split('.').nth(1)?).ok()?;
-        let claims: Value = serde_json::from_slice(&claims).ok()?;
-        let time = |name: &str| Timestamp::from_second(claims[name].as_i64()?).ok();
-        let (issued, expires) = (time("iat")?, time("exp")?);
+        let issued = time_claim(&self.token, "iat")?;
+        let expires = time_claim(&self.token, "exp")?;
         Some((issued.checked_add(expires.duration_since(issued) / 10).ok()?, expires))
     }
 }
 
 /// Gets a new token from the member and stores it on the hub. The old one stays valid, so any step may fail.
-pub(super) async fn renew(member: &Client, hub: &Client, secret: &Secret) -> Result<Secret, Error> {
+/// `expires` is the old one's expiry.
+pub(super) async fn renew(
+    member: &Client,
+    hub: &Client,
+    secret: &Secret,
+    expires: Timestamp,
+) -> Result<Secret, Error> {
     let target = Target::of::<ServiceAccount>().in_namespace(SYSTEM_NAMESPACE).named(ACCOUNT).sub("token");
     let spec = json!({"expirationSeconds": TOKEN_SECONDS});
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
@@ -66,9 +74,28 @@ pub(super) async fn renew(member: &Client, hub: &Client, secret: &Secret) -> Res
     let response: Value = serde_json::from_slice(&response).unwrap_or_default();
     let token = response["status"]["token"].as_str().filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| Error::Protocol("the TokenRequest response has no token".to_owned()))?;
+    if is_premature(token, expires, Timestamp::now()) {
+        return Err(Error::Config(
+            "the member's clock is ahead of the hub's; keeping the old token".to_owned(),
+        ));
+    }
+
     let mut secret = secret.clone();
     secret.data.get_or_insert_default().insert("token".to_owned(), ByteString(token.into()));
     hub.api().update(&secret).await.map_err(Error::redacted)
+}
+
+/// Whether the member would reject a new token once its clock is corrected, while the old one can still serve. The hub
+/// could not renew a rejected token, and would lose the member for as long as the clock was ahead.
+fn is_premature(token: &str, old_expires: Timestamp, now: Timestamp) -> bool {
+    time_claim(token, "iat").is_some_and(|issued| issued.duration_since(now) > MAX_CLOCK_SKEW)
+        && old_expires.duration_since(now) > MIN_REMAINING_LIFE
+}
+
+fn time_claim(token: &str, name: &str) -> Option<Timestamp> {
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    Timestamp::from_second(claims[name].as_i64()?).ok()
 }
 
 #[cfg(test)]
@@ -95,6 +122,22 @@ mod tests {
         assert_eq!(validity(r#"{"iat": 1000, "exp": 1600}"#), Some((1060, 1600)));
         for claims in [r#"{"iat": 1000}"#, r#"{"iat": 0, "exp": 9223372036854775807}"#, "text"] {
             assert_eq!(validity(claims), None, "{claims}");
+        }
+    }
+
+    #[test]
+    fn a_token_from_a_fast_clock_replaces_only_one_that_is_about_to_expire() {
+        for (issued, old_expires, expected) in
+            [(36_000, TOKEN_SECONDS, true), (36_000, 3600, false), (60, TOKEN_SECONDS, false)]
+        {
+            let token =
+                format!("head.{}.signature", URL_SAFE_NO_PAD.encode(json!({"iat": issued}).to_string()));
+            let old_expires = Timestamp::from_second(old_expires).unwrap();
+            assert_eq!(
+                is_premature(&token, old_expires, Timestamp::UNIX_EPOCH),
+                expected,
+                "{issued} {old_expires}"
+            );
         }
     }
 }

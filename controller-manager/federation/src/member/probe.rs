@@ -246,11 +246,14 @@ impl Prober {
 
     async fn renew(&mut self) {
         let (Some(connection), Some(secret)) = (&self.connection, self.secret()) else { return };
-        if self.validity().is_none_or(|(due, _)| Timestamp::now() < due) {
+        let Some((_, expires)) = self.validity().filter(|(due, _)| Timestamp::now() >= *due) else {
             self.renewal_error = None;
-        } else if Instant::now() >= self.next_renewal {
+            return;
+        };
+
+        if Instant::now() >= self.next_renewal {
             self.next_renewal = Instant::now() + MIN_RENEWAL_INTERVAL;
-            let renewal = credentials::renew(&connection.session.client, &self.context.hub, &secret);
+            let renewal = credentials::renew(&connection.session.client, &self.context.hub, &secret, expires);
             let timed_out = |_| Err(Error::Unreachable(format!("no response in {PROBE_PERIOD:?}")));
             let renewed = timeout(PROBE_PERIOD, renewal).await.unwrap_or_else(timed_out);
             let stored = renewed.map(|secret| self.context.secrets.observe_owned(secret));
