@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use process::{Drain, Health};
 use windlass_controller_manager::ControllerManager;
 
+use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::network::{Link, MAX_LATENCY};
 use crate::random::{between, millis, pause};
@@ -35,6 +36,7 @@ pub(crate) async fn supervise(
     cluster: Cluster,
     scenario: &Scenario,
     component: Component,
+    clock: Clock,
     max_fault_interval: u32,
 ) {
     let mut is_down = cluster.outage().subscribe();
@@ -43,7 +45,7 @@ pub(crate) async fn supervise(
         let link = Link::new(&cluster, Actor::Daemon(component, cluster.next_process()));
         let client = Client::over(Arc::new(link.clone())).expect("a transport needs no configuration");
         let drain = Drain::new();
-        let drain_limit = match component {
+        let drain_limit = clock.run(|| match component {
             Component::Controllers => {
                 let own = link.clone();
                 let connect =
@@ -56,7 +58,7 @@ pub(crate) async fn supervise(
                 windlass_scheduler::start(client, scenario.elects, Health::new(), &drain);
                 windlass_scheduler::DRAIN_LIMIT
             }
-        };
+        });
         tokio::select! {
             () = drain.draining() => {}
             () = is_down.wait_for(|is_down| *is_down).map(drop) => {

@@ -32,6 +32,8 @@ enum Clock {
 
 thread_local! {
     static CLOCK: Cell<Clock> = const { Cell::new(Clock::Real) };
+    /// Seconds by which the wall clock of the running code is ahead.
+    static OFFSET: Cell<i64> = const { Cell::new(0) };
 }
 
 /// The state of a SplitMix64 generator.
@@ -44,6 +46,11 @@ pub(crate) fn elapsed() -> Duration {
     let elapsed = if let Clock::Since(start) = clock { start.elapsed() } else { Duration::ZERO };
     CLOCK.set(clock);
     elapsed
+}
+
+/// Sets the wall clock `seconds` ahead of the true time. The monotonic clocks stay.
+pub(crate) fn set_offset(seconds: i64) {
+    OFFSET.set(seconds);
 }
 
 /// A seed that is running.
@@ -107,8 +114,11 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
     }
     let now = EPOCH + elapsed();
+    let offset =
+        if matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE) { OFFSET.get() } else { 0 };
+    let seconds = now.as_secs().saturating_add_signed(offset);
     // SAFETY: the caller's promise.
-    unsafe { time.write(libc::timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos().into() }) };
+    unsafe { time.write(libc::timespec { tv_sec: seconds as _, tv_nsec: now.subsec_nanos().into() }) };
     0
 }
 

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::object::{Fields, set_condition, time_in};
+use crate::object::{Fields, set_condition};
 use crate::random::{chance, pause};
 use crate::server::{Actor, Server, target_of};
 
@@ -59,19 +59,22 @@ fn next_step(pod: &Value) -> Option<Step> {
 
 fn take(server: &mut Server, step: &Step, target: &Target) {
     let serial = server.report.writes;
+    let pod = server.get(target).expect("the pod was just seen");
+    let clock = server.clock_of(pod.value.spec("nodeName").text());
+
     match step {
         Step::Start => server.edit(Actor::Kubelet, target, |pod| {
             let address = format!("10.244.{}.{}", serial / 256, serial % 256);
             let status = &mut pod["status"];
             status["phase"] = "Running".into();
-            status["startTime"] = time_in(0);
+            status["startTime"] = clock.time_in(0);
             status["podIPs"] = json!([{"ip": address}]);
             status["podIP"] = address.into();
-            set_condition(pod, "Ready", "True");
+            set_condition(pod, "Ready", "True", clock);
         }),
         Step::End(phase) => server.edit(Actor::Kubelet, target, |pod| {
             pod["status"]["phase"] = (*phase).into();
-            set_condition(pod, "Ready", "False");
+            set_condition(pod, "Ready", "False", clock);
         }),
         Step::Remove => {
             let at_once = DeleteOptions { grace_period_seconds: Some(0), ..Default::default() };

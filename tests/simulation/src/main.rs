@@ -1,5 +1,6 @@
 //! The controllers and the scheduler under simulation: see docs/develop/simulation.md.
 
+mod clock;
 mod cluster;
 mod daemon;
 mod host;
@@ -74,6 +75,7 @@ fn main() -> anyhow::Result<ExitCode> {
 
 fn start(seed: u64, traces: bool) -> std::io::Result<Child> {
     Child::spawn(seed, async move || {
+        clock::install();
         let report = cluster::run(scenarios::of(seed), traces).await;
         serde_json::to_vec(&report).expect("a report has string keys only")
     })

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::host;
 use crate::random::{between, chance, millis, pause, pick};
@@ -24,7 +25,7 @@ pub(crate) const MAX_LAG: u32 = 5000;
 /// The maximum time until a request to an unreachable member fails, in milliseconds.
 const MAX_TIMEOUT: u32 = 30_000;
 
-/// Percentages of messages or watch events that each fault hits.
+/// Percentages of messages, watch events or hosts that each fault hits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     slow: u32,
@@ -32,6 +33,7 @@ pub(crate) struct Faults {
     conflict: u32,
     lag: u32,
     broken_watch: u32,
+    pub(crate) clock_step: u32,
 }
 
 impl Faults {
@@ -43,6 +45,7 @@ impl Faults {
             conflict: pick(&[0, 10]),
             lag: pick(&[0, 10, 40]),
             broken_watch: pick(&[0, 3, 15]),
+            clock_step: pick(&[0, 0, 20, 60]),
         }
     }
 }
@@ -130,6 +133,7 @@ impl Link {
         kind: &'static str,
         serve: impl FnOnce(&mut Server) -> Result<T, Error> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Error>> {
+        assert_ne!(Clock::current(), Clock::default(), "a daemon's task has not inherited its host's clock");
         let link = self.clone();
         Box::pin(async move {
             link.hang_if_closed().await;

@@ -1,7 +1,11 @@
 //! Accessors for JSON objects. The invariants share no predicate with the controllers that they check.
 
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+
+use crate::clock::Clock;
 
 /// Accessors for an object's fields. Absent fields read as empty or zero.
 pub(crate) trait Fields {
@@ -84,19 +88,25 @@ pub(crate) trait Fields {
 
     /// Whether a pod has been ready for `min_ready_seconds`.
     fn is_available(&self, min_ready_seconds: usize) -> bool {
-        let ready = self.condition("Ready").filter(|_| !self.is_terminating());
-        ready.is_some_and(|ready| ready["lastTransitionTime"].is_older_than(min_ready_seconds))
+        self.available_in(min_ready_seconds).is_some_and(|wait| wait.is_zero())
+    }
+
+    /// The true time until a pod has been ready for `min_ready_seconds`, by its condition; `None` if it is not ready.
+    fn available_in(&self, min_ready_seconds: usize) -> Option<Duration> {
+        let ready = self.condition("Ready").filter(|_| !self.is_terminating())?;
+        if min_ready_seconds == 0 {
+            return Some(Duration::ZERO);
+        }
+
+        let since: Timestamp =
+            ready["lastTransitionTime"].text().parse().expect("the server stores valid times");
+        let end = since + SignedDuration::from_secs(min_ready_seconds as i64);
+        Some(end.duration_since(Clock::default().now()).try_into().unwrap_or_default())
     }
 
     /// The first image of a pod or a pod template.
     fn image(&self) -> &str {
         self.spec("containers")[0]["image"].text()
-    }
-
-    /// Whether a timestamp lies at least `seconds` in the past.
-    fn is_older_than(&self, seconds: usize) -> bool {
-        let time: Timestamp = self.text().parse().expect("the server stores valid times");
-        time + SignedDuration::from_secs(seconds as i64) <= Timestamp::now()
     }
 }
 
@@ -122,11 +132,11 @@ pub(crate) fn set(map: &mut Value, field: &str, value: Value) {
 }
 
 /// Replaces a pod's condition of this type.
-pub(crate) fn set_condition(pod: &mut Value, kind: &str, status: &str) {
+pub(crate) fn set_condition(pod: &mut Value, kind: &str, status: &str, clock: Clock) {
     let mut conditions = pod.status("conditions").items().to_vec();
     conditions.retain(|condition| condition["type"] != kind);
     conditions.push(serde_json::json!({
-        "type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": time_in(0),
+        "type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": clock.time_in(0),
     }));
     pod["status"]["conditions"] = conditions.into();
 }

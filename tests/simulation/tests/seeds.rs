@@ -24,6 +24,8 @@ fn the_invariants_hold_under_every_fault() {
     let printed = simulate("--seeds 300");
     let faults = [
         "broken watch",
+        "clock step back",
+        "clock step forward",
         "conflict",
         "crash",
         "delayed watch",

@@ -20,13 +20,15 @@ use crate::random::{pause, pick};
 use crate::report::Report;
 use crate::scenarios::{Scenario, manifests};
 use crate::server::{Actor, Server, target_of};
-use crate::{host, kubelet};
+use crate::{clock, host, kubelet};
 
 /// How long a converged cluster must stay unchanged: longer than any watch lags.
 const QUIET: Duration = Duration::from_millis(2 * MAX_LAG as u64);
 /// How long a cluster without faults may take to converge, in time and in writes.
 const CONVERGENCE_TIME: Duration = Duration::from_secs(10 * 60);
 const CONVERGENCE_WRITES: u64 = 2000;
+/// The maximum time between two rounds of clock steps, in milliseconds.
+const MAX_STEP_INTERVAL: u32 = 10_000;
 
 #[derive(Default)]
 struct Shared {
@@ -47,6 +49,7 @@ pub(crate) async fn run(scenario: &'static Scenario, traces: bool) -> Report {
     cluster.server().report.trace(format_args!("scenario {}", scenario.name));
     cluster.create(&manifests::namespace(manifests::NAMESPACE));
     cluster.boot(scenario);
+    tokio::spawn(cluster.clone().keep_stepping_clocks());
     // The first processes start without faults, or many scenarios would be over before any cache is filled.
     pause(100..200).await;
     cluster.start_faults();
@@ -62,29 +65,41 @@ pub(crate) async fn run(scenario: &'static Scenario, traces: bool) -> Report {
 
 impl Cluster {
     fn boot(&self, scenario: &'static Scenario) {
+        let clock_of = |host: &str| self.server().clock_of(host);
+        let clock = clock_of("API server");
+        self.server().clock = clock;
         self.create(&manifests::namespace("kube-system"));
-        for number in 0..scenario.nodes {
-            self.create(&manifests::node(number));
+        for node in (0..scenario.nodes).map(manifests::node) {
+            // The clock has to exist for the first round of steps.
+            clock_of(node.name());
+            self.create(&node);
         }
+
         tokio::spawn(kubelet::run(self.clone()));
         let (replicas, max_fault_interval) =
             if scenario.elects { (2, 20_000) } else { (1, pick(&[15_000, 60_000, 600_000])) };
-        for _ in 0..replicas {
-            tokio::spawn(daemon::supervise(
-                self.clone(),
-                scenario,
-                Component::Controllers,
-                max_fault_interval,
-            ));
+        let supervise = |component: Component, replica: u32| {
+            let clock = clock_of(&format!("{} {replica}", component.lease()));
+            tokio::spawn(daemon::supervise(self.clone(), scenario, component, clock, max_fault_interval));
+        };
+        for replica in 0..replicas {
+            supervise(Component::Controllers, replica);
             if scenario.nodes > 0 {
-                tokio::spawn(daemon::supervise(
-                    self.clone(),
-                    scenario,
-                    Component::Scheduler,
-                    max_fault_interval,
-                ));
+                supervise(Component::Scheduler, replica);
             }
         }
+    }
+
+    /// Steps clocks while the faults are on, those of a federation's members too.
+    async fn keep_stepping_clocks(self) {
+        loop {
+            pause(0..MAX_STEP_INTERVAL).await;
+            self.step_clocks();
+        }
+    }
+
+    fn step_clocks(&self) {
+        clock::step(self.faults().clock_step, &mut self.server().report);
     }
 
     pub(crate) fn server(&self) -> MutexGuard<'_, Server> {
@@ -101,6 +116,7 @@ impl Cluster {
 
     pub(crate) fn start_faults(&self) {
         *self.0.faults.lock() = Some(Faults::random());
+        self.step_clocks();
     }
 
     pub(crate) fn next_process(&self) -> u32 {
@@ -115,10 +131,12 @@ impl Cluster {
     /// Ends the faults and waits until the writes have stopped and `check` passes.
     pub(crate) async fn converge_to(&self, check: impl Fn() -> Result<(), Violation>) {
         *self.0.faults.lock() = None;
+        clock::correct();
         self.server().report.trace("faults end");
         let clusters: Vec<_> = std::iter::once(self.clone()).chain(self.members()).collect();
         let count = || clusters.iter().map(|one| one.server().report.writes).sum::<u64>();
         let (started_at, writes) = (host::elapsed(), count());
+        let mut deadline = started_at + CONVERGENCE_TIME;
         loop {
             tokio::time::sleep(QUIET / 2).await;
             let now = host::elapsed();
@@ -130,7 +148,14 @@ impl Cluster {
                 check()
             };
             let Err((invariant, detail)) = result else { return };
-            if now - started_at > CONVERGENCE_TIME || count() - writes > CONVERGENCE_WRITES {
+
+            // As upstream, `minReadySeconds` count from the Ready condition's time, also if a fast clock wrote it.
+            let wait =
+                clusters.iter().filter_map(|one| convergence::min_ready_wait(&one.server().store)).max();
+            if let Some(wait) = wait {
+                deadline = deadline.max(now + wait + CONVERGENCE_TIME);
+            }
+            if now > deadline || count() - writes > CONVERGENCE_WRITES {
                 return self.server().report.violation(invariant, detail);
             }
         }

@@ -1,6 +1,7 @@
 //! What must hold in the end: no finalizer is stranded, no garbage is left, every spec is met and every status true.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -17,6 +18,15 @@ pub(crate) fn check_all(federation: &Federation<'_>) -> Result<(), Violation> {
         check(member.store).map_err(|(invariant, why)| (invariant, format!("{}: {why}", member.name)))?;
     }
     placement::check(federation)
+}
+
+/// The longest wait for `minReadySeconds` among the pods whose Ready time lies ahead.
+pub(crate) fn min_ready_wait(store: &Store) -> Option<Duration> {
+    let wait = |pod: &Value| {
+        let seconds = store.by_uid(&pod.owners().first()?["uid"])?.spec("minReadySeconds").number();
+        pod.available_in(seconds).filter(|wait| *wait > Duration::from_secs(seconds as u64))
+    };
+    store.all("Pod").filter_map(wait).max()
 }
 
 pub(super) fn check(store: &Store) -> Result<(), Violation> {

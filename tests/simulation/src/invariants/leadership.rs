@@ -1,6 +1,7 @@
 //! No process writes after another has taken its lease, and none takes a lease that is still valid.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::CheckResult;
 use crate::object::Fields;
@@ -10,8 +11,8 @@ use crate::server::{Actor, Change};
 pub(crate) struct Leaders {
     /// Whether daemons need a lease to write.
     pub(crate) are_elected: bool,
-    /// Who last acquired each lease.
-    holders: BTreeMap<String, Actor>,
+    /// Who last wrote each lease, and when. Its `renewTime` is from a clock that may be wrong.
+    holders: BTreeMap<String, (Actor, Duration)>,
 }
 
 impl Leaders {
@@ -20,12 +21,14 @@ impl Leaders {
         if new.kind() != "Lease" {
             return self.check_writer(actor, change);
         }
-        let leader = self.holders.insert(new.name().to_owned(), actor);
-        if let Some(old) = change.old.as_ref().filter(|_| leader != Some(actor)) {
+        let before = self.holders.insert(new.name().to_owned(), (actor, change.at));
+        if let Some((old, (_, renewed))) =
+            change.old.as_ref().zip(before.filter(|(leader, _)| *leader != actor))
+        {
             let (lease, seconds) = (&old.value, old.value.spec("leaseDurationSeconds").number());
             require!(
                 lease.spec("holderIdentity").text().is_empty()
-                    || lease.spec("renewTime").is_older_than(seconds),
+                    || change.at - renewed >= Duration::from_secs(seconds as u64),
                 "{actor:?} took {} within its holder's {seconds} s",
                 lease.title()
             );
@@ -38,7 +41,8 @@ impl Leaders {
         if let Actor::Daemon(component, _) = actor
             && self.are_elected
         {
-            let (leader, title) = (self.holders.get(component.lease()), change.new.value.title());
+            let leader = self.holders.get(component.lease()).map(|(leader, _)| leader);
+            let title = change.new.value.title();
             require!(leader == Some(&actor), "{actor:?} wrote {title} while {leader:?} leads");
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! A rolling update keeps within `maxUnavailable` and `maxSurge`.
 
 use super::CheckResult;
+use crate::clock;
 use crate::object::Fields;
 use crate::server::{Change, Store};
 
@@ -16,7 +17,9 @@ impl Budget {
     pub(super) fn check(&self, store: &Store, change: &Change) -> CheckResult {
         let Self { replicas, max_unavailable, max_surge, min_ready_seconds } = *self;
         let object = &change.new.value;
-        if object.kind() == "Pod" && object.is_terminating() {
+        // As upstream, a wrong clock makes a pod count as available too early, or an old one as unavailable.
+        let is_decidable = min_ready_seconds == 0 || !clock::was_wrong();
+        if is_decidable && object.kind() == "Pod" && object.is_terminating() {
             let available = store.all("Pod").filter(|pod| pod.is_available(min_ready_seconds as usize));
             // A second daemon pod on one node does not make up for another node's.
             let is_daemon = store.all("DaemonSet").next().is_some();

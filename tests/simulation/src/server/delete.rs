@@ -5,7 +5,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 use serde_json::Value;
 
 use super::{Actor, Server, precondition, resource, success};
-use crate::object::{Fields, set, time_in};
+use crate::clock::Clock;
+use crate::object::{Fields, set};
 
 impl Server {
     pub(crate) fn delete(
@@ -19,7 +20,7 @@ impl Server {
             precondition(&old.value, "uid", expected.uid.as_deref())?;
             precondition(&old.value, "resourceVersion", expected.resource_version.as_deref())?;
         }
-        let new = marked(&old.value, options);
+        let new = marked(&old.value, options, self.clock);
         if new == old.value {
             return Ok(old.json.clone());
         }
@@ -41,7 +42,7 @@ pub(super) fn is_free(object: &Value) -> bool {
         && object.spec("finalizers").items().is_empty()
 }
 
-fn marked(old: &Value, options: &DeleteOptions) -> Value {
+fn marked(old: &Value, options: &DeleteOptions, clock: Clock) -> Value {
     let mut new = old.clone();
     let is_running = old.kind() == "Pod" && !old.spec("nodeName").is_null() && !old.is_finished();
     let grace = match (old.meta("deletionGracePeriodSeconds").as_i64(), options.grace_period_seconds) {
@@ -53,7 +54,7 @@ fn marked(old: &Value, options: &DeleteOptions) -> Value {
     };
     let metadata = &mut new["metadata"];
     if let Some(grace) = grace {
-        metadata["deletionTimestamp"] = time_in(grace);
+        metadata["deletionTimestamp"] = clock.time_in(grace);
         metadata["deletionGracePeriodSeconds"] = grace.into();
     }
     if let Some(generation) = old.meta("generation").as_i64().filter(|_| !old.is_terminating()) {

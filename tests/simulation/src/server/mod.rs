@@ -17,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Status, Stat
 use serde_json::{Value, json};
 
 pub(crate) use self::store::{Change, Selection, Store, Stored};
+use crate::clock::Clock;
 use crate::daemon::Component;
 use crate::invariants::Invariants;
 use crate::object::Fields;
@@ -39,6 +40,7 @@ pub(crate) struct Server {
     pub(crate) store: Store,
     pub(crate) invariants: Invariants,
     pub(crate) report: Report,
+    pub(crate) clock: Clock,
     /// The cluster's number among the members of a federation, from 1; 0 for any other cluster.
     pub(crate) number: usize,
     /// The hub's last change here, which is then checked against all clusters.
@@ -48,6 +50,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// The clock of one of this cluster's hosts.
+    pub(crate) fn clock_of(&self, host: &str) -> Clock {
+        Clock::of(format!("{}{host}", self.report.prefix))
+    }
+
     pub(crate) fn get(&self, target: &Target) -> Result<Arc<Stored>, Error> {
         let found = self.store.stored(&resource(target).kind, &target.namespace, &target.name);
         found.cloned().ok_or_else(|| rejection(404, "NotFound", &target.name, "not found"))

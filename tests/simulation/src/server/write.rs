@@ -6,7 +6,7 @@ use client::{Error, PatchKind, Raw, Target};
 use serde_json::Value;
 
 use super::{Actor, Server, Stored, delete, precondition, rejection, resource, success};
-use crate::object::{Fields, set, set_condition, time_in};
+use crate::object::{Fields, set, set_condition};
 use crate::random;
 
 impl Server {
@@ -22,7 +22,7 @@ impl Server {
         }
         let metadata = &mut object["metadata"];
         metadata["uid"] = format!("uid-{}-{}", self.number, self.report.writes).into();
-        metadata["creationTimestamp"] = time_in(0);
+        metadata["creationTimestamp"] = self.clock.time_in(0);
         if resource.strategy.has_generation {
             metadata["generation"] = 1.into();
         }
@@ -72,7 +72,7 @@ impl Server {
         name: &str,
     ) -> Result<Raw, Error> {
         let (resource, old, config) = (resource(target), self.get(target).ok(), parse(body));
-        let (api_version, now) = (resource.api_version(), time_in(0));
+        let (api_version, now) = (resource.api_version(), self.clock.time_in(0));
         let manager = apply::Manager {
             name,
             api_version: &api_version,
@@ -150,7 +150,7 @@ impl Server {
             return Err(rejection(409, "Conflict", pod.name(), "is being deleted or already assigned"));
         }
         pod["spec"]["nodeName"] = binding["target"]["name"].clone();
-        set_condition(&mut pod, "PodScheduled", "True");
+        set_condition(&mut pod, "PodScheduled", "True", self.clock);
         self.put(actor, pod);
         Ok(success())
     }
