@@ -1,8 +1,7 @@
 //! Copes with a wall clock that steps, as on a host that boots with a wrong time and is then corrected.
 
-use std::time::Instant;
-
 use jiff::{SignedDuration, Timestamp};
+use tokio::time::Instant;
 
 /// No retry or refresh is scheduled further ahead than the longest back-off, of five minutes.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(310);

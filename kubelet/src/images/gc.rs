@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::statvfs::statvfs;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::{image_spec, image_status, name};
@@ -33,9 +33,9 @@ pub(crate) struct GcThresholds {
 /// The image garbage collector, which tracks when each image was last used.
 #[derive(Default)]
 pub(crate) struct ImageGc {
-    used: HashMap<String, Timestamp>,
+    used: HashMap<String, Instant>,
     /// When each image was first listed.
-    detected: HashMap<String, Timestamp>,
+    detected: HashMap<String, Instant>,
     sandbox_image: Option<String>,
     /// Names the pinned images of a runtime that does not report pins, as containerd before 1.6.22.
     pinned_file: Option<PathBuf>,
@@ -87,9 +87,9 @@ impl ImageGc {
         pods: &[Arc<Pod>],
         thresholds: GcThresholds,
     ) -> CriResult<()> {
-        let now = Timestamp::now();
+        let now = Instant::now();
         let mut unused = self.unused(runtime, now).await?;
-        let since = |time: Timestamp| Duration::try_from(now.duration_since(time)).unwrap_or_default();
+        let since = |time: Instant| now.duration_since(time);
         unused.retain(|image| since(self.detected[&image.id]) > thresholds.min_age);
         let (expired, unused): (Vec<_>, Vec<_>) = unused
             .into_iter()
@@ -112,12 +112,12 @@ impl ImageGc {
 
     /// Removes unused images of any age, except those of `pods`.
     pub(crate) async fn remove_unused(&mut self, runtime: &dyn Runtime, pods: &[Arc<Pod>]) -> CriResult<()> {
-        let unused = self.unused(runtime, Timestamp::now()).await?;
+        let unused = self.unused(runtime, Instant::now()).await?;
         self.remove(runtime, pods, unused, u64::MAX).await.map(drop)
     }
 
     /// The images that are not pinned and have no container, the least recently used first.
-    async fn unused(&mut self, runtime: &dyn Runtime, now: Timestamp) -> CriResult<Vec<Image>> {
+    async fn unused(&mut self, runtime: &dyn Runtime, now: Instant) -> CriResult<Vec<Image>> {
         let mut images = runtime.list_images(ListImagesRequest::default()).await?.images;
         let containers = runtime.list_containers(ListContainersRequest::default()).await?.containers;
         let in_use: HashSet<_> =
@@ -226,10 +226,11 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn sandbox_images_outlast_a_full_disk() {
         let (runtime, mut collector) = (Idle::default(), ImageGc::new(Some("named".to_owned()), None));
-        collector.used.extend(IMAGES.map(|id| (id.to_owned(), Timestamp::UNIX_EPOCH)));
+        collector.used.extend(IMAGES.map(|id| (id.to_owned(), Instant::now())));
+        tokio::time::advance(FULL.min_age * 2).await;
         collector.run(&runtime, &[], FULL).await.unwrap();
         assert_eq!(*runtime.0.lock(), ["unused:1", "model:latest"]);
     }
@@ -278,13 +279,14 @@ mod tests {
         assert_eq!(pass().await, (false, String::new()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_expired_image_is_removed_whatever_the_disk_usage() {
         let (runtime, mut collector, hour) = (Idle::default(), ImageGc::default(), Duration::from_secs(3600));
-        collector
-            .used
-            .extend(["pause", "pinned", "unused:1"].map(|id| (id.to_owned(), Timestamp::UNIX_EPOCH)));
-        collector.used.insert("named".to_owned(), Timestamp::now() - hour);
+        collector.used.extend(["pause", "pinned", "unused:1"].map(|id| (id.to_owned(), Instant::now())));
+        tokio::time::advance(24 * hour).await;
+        collector.used.insert("named".to_owned(), Instant::now());
+        tokio::time::advance(hour).await;
+
         for (max_age, expected) in [(None, ""), (Some(24 * hour), "unused:1")] {
             collector.run(&runtime, &[], GcThresholds { high: 100, max_age, ..FULL }).await.unwrap();
             assert_eq!(runtime.0.lock().concat(), expected);

@@ -183,10 +183,12 @@ fn used(stats: ContainerStats) -> Option<ContainerUsage> {
 fn rate(last: &mut HashMap<String, (u64, Timestamp, u64)>, id: &str, cpu: u64, now: Timestamp) -> u64 {
     let (before, then, known) = *last.entry(id.to_owned()).or_insert((cpu, now, 0));
     let seconds = now.duration_since(then).as_secs_f64();
-    if seconds < 1.0 {
+    if (0.0..1.0).contains(&seconds) {
         return known;
     }
-    let rate = (cpu.saturating_sub(before) as f64 / seconds) as u64;
+
+    // After the clock has stepped back, this sample only begins the next interval.
+    let rate = if seconds < 0.0 { known } else { (cpu.saturating_sub(before) as f64 / seconds) as u64 };
     last.insert(id.to_owned(), (cpu, now, rate));
     rate
 }
@@ -276,6 +278,16 @@ impl Add for DiskUsage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cpu_rate_follows_the_usage_after_the_clock_has_stepped_back() {
+        let mut last = HashMap::new();
+        let samples = [(36_000, 0), (36_010, 100), (20, 200), (30, 700)];
+
+        let rates =
+            samples.map(|(second, cpu)| rate(&mut last, "a", cpu, Timestamp::from_second(second).unwrap()));
+        assert_eq!(rates, [0, 10, 10, 50]);
+    }
 
     #[test]
     fn only_a_nested_node_takes_its_usage_from_its_root_cgroup() {

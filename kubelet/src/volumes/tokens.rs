@@ -18,6 +18,8 @@ const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 const MAX_TOKEN_AGE: SignedDuration = SignedDuration::from_hours(24);
 /// By how much the clocks of a node and a control plane may differ. Validators allow a token this much leeway.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
+/// A fifth of the shortest lifetime that a token may have.
+const MIN_TIME_LEFT: SignedDuration = SignedDuration::from_mins(2);
 
 /// Pod UID, audience and lifetime in seconds.
 type TokenKey = (String, String, i64);
@@ -33,7 +35,12 @@ impl Token {
     /// was ahead, and is not valid yet.
     fn due_at(&self, seconds: i64, now: Timestamp) -> Timestamp {
         let lifetime = SignedDuration::from_secs(seconds).saturating_add(MAX_CLOCK_SKEW);
-        if now.duration_until(self.expires_at) > lifetime { now } else { self.renew_at }
+        if now.duration_until(self.expires_at) > lifetime {
+            return now;
+        }
+
+        // `renew_at` is by the node's clock, which may have been ahead.
+        self.renew_at.min(self.expires_at.checked_sub(MIN_TIME_LEFT).unwrap_or(self.expires_at))
     }
 }
 
@@ -118,12 +125,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_from_the_future_is_renewed_at_once() {
+    fn a_token_is_renewed_in_time_whichever_clock_was_ahead() {
         let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
         let token = Token { text: String::new(), renew_at: at(648), expires_at: at(660) };
 
         for (now, due) in [(600, 648), (599, 648), (590, 590), (0, 0)] {
             assert_eq!(token.due_at(3600, at(now)), at(due), "{now}");
         }
+
+        let from_a_fast_node = Token { renew_at: at(1200), ..token };
+        assert_eq!(from_a_fast_node.due_at(3600, at(600)), at(658));
     }
 }

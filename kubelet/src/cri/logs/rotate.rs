@@ -3,12 +3,17 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
 use tracing::warn;
 
 use crate::cri::Runtime;
 use crate::cri::message::ReopenContainerLogRequest;
 use crate::host::files::entries;
+
+/// The extension of a rotated file.
+const TIME_FORMAT: &str = "%Y%m%d-%H%M%S";
 
 /// Limits of one container's logs.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +35,7 @@ pub(crate) async fn rotate(runtime: &dyn Runtime, container: &str, log: &Path, l
         }
         _ => return,
     }
-    let moved = PathBuf::from(format!("{}.{}", log.display(), Timestamp::now().strftime("%Y%m%d-%H%M%S")));
+    let moved = next_rotated(log, Timestamp::now());
     if let Err(error) = std::fs::rename(log, &moved) {
         return warn!(container, %error, "cannot rotate a container log");
     }
@@ -42,6 +47,18 @@ pub(crate) async fn rotate(runtime: &dyn Runtime, container: &str, log: &Path, l
     for old in excess_files(log, limits.files) {
         let _ = std::fs::remove_file(old);
     }
+}
+
+/// The name for the next rotated file. Names order the files, so it follows the newest even if the clock has stepped
+/// back: the newest lines would otherwise be the first to be deleted.
+fn next_rotated(log: &Path, now: Timestamp) -> PathBuf {
+    let after_newest = newest_rotated(log).and_then(|newest| {
+        let time = DateTime::strptime(TIME_FORMAT, newest.extension()?.to_str()?).ok()?;
+        time.checked_add(SignedDuration::from_secs(1)).ok()
+    });
+
+    let time = Offset::UTC.to_datetime(now).max(after_newest.unwrap_or(DateTime::MIN));
+    PathBuf::from(format!("{}.{}", log.display(), time.strftime(TIME_FORMAT)))
 }
 
 async fn reopen(runtime: &dyn Runtime, container: &str) -> bool {
@@ -104,5 +121,20 @@ mod tests {
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
         rotate(&runtime, "c", &log, Limits { bytes: 4, files: 2 }).await;
         assert_eq!(reopened(), 2);
+    }
+
+    #[tokio::test]
+    async fn the_newest_lines_are_kept_after_the_clock_has_stepped_back() {
+        let (runtime, directory) = (FakeRuntime::default(), tempfile::tempdir().unwrap());
+        let log = directory.path().join("0.log");
+        std::fs::write(directory.path().join("0.log.29991231-235959"), "first").unwrap();
+
+        for text in ["second", "third"] {
+            std::fs::write(&log, text).unwrap();
+            rotate(&runtime, "c", &log, Limits { bytes: 1, files: 3 }).await;
+        }
+
+        let kept = excess_files(&log, 1).into_iter().map(|file| std::fs::read_to_string(file).unwrap());
+        assert_eq!(Vec::from_iter(kept), ["second", "third"]);
     }
 }

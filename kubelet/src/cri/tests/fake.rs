@@ -83,11 +83,6 @@ impl FakeRuntime {
         self.state.lock().containers.retain(|_, (_, one)| one.metadata.as_ref().unwrap().name != name);
     }
 
-    /// Steps the clock of all later timestamps.
-    pub(crate) fn step_clock(&self, minutes: i64) {
-        self.state.lock().clock += minutes * 60_000_000_000;
-    }
-
     /// Moves every exit to this time.
     pub(crate) fn backdate_exits(&self, time: jiff::Timestamp) {
         for (_, container) in self.state.lock().containers.values_mut() {

@@ -2,6 +2,7 @@
 
 pub(crate) mod plan;
 
+mod clock_steps;
 mod convergence;
 mod eviction;
 mod extreme;
@@ -11,6 +12,7 @@ mod recovery;
 mod resize;
 mod shutdown;
 mod trial;
+mod wall_clock;
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -53,6 +55,8 @@ pub(crate) struct Server {
     read_delay: Mutex<Option<Duration>>,
     /// Whether every status is rejected as too large.
     rejects_statuses: Mutex<bool>,
+    /// How far the server's clock is ahead of the true time. It issues tokens only if this is set.
+    clock_offset: Mutex<Option<jiff::SignedDuration>>,
 }
 
 impl Cluster for Server {
@@ -69,8 +73,19 @@ impl Cluster for Server {
         })
     }
 
-    fn token<'a>(&'a self, _: &'a Key, _: TokenRequest) -> ApiFuture<'a, TokenRequestStatus> {
-        Box::pin(async { Err(Error::Unreachable("no tokens here".to_owned())) })
+    /// A token's text is its time of issue.
+    fn token<'a>(&'a self, _: &'a Key, request: TokenRequest) -> ApiFuture<'a, TokenRequestStatus> {
+        let Some(offset) = *self.clock_offset.lock() else {
+            return Box::pin(async { Err(Error::Unreachable("no tokens here".to_owned())) });
+        };
+
+        let now = wall_clock::true_time() + offset;
+        let lifetime = jiff::SignedDuration::from_secs(request.spec.unwrap().expiration_seconds.unwrap());
+        let status = TokenRequestStatus {
+            token: Some(now.to_string()),
+            expiration_timestamp: Some(Time(now + lifetime)),
+        };
+        Box::pin(async { Ok(status) })
     }
 
     fn patch_pod_status<'a>(&'a self, _: &'a Key, patch: Value) -> ApiFuture<'a, Pod> {

@@ -101,29 +101,3 @@ async fn a_pod_that_waits_for_the_node_says_so_and_can_be_deleted() {
     assert_eq!(*node.server.deleted.lock(), ["p"]);
     assert!(node.runtime.calls().is_empty());
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_pod_restarts_once_whichever_way_the_clock_has_stepped() {
-    use crate::cri::Runtime;
-    use crate::cri::message::StopPodSandboxRequest;
-
-    for (minutes, loses_sandbox) in [(-35, false), (-35, true), (600, false), (600, true)] {
-        let node = Node::running(single(json!({}))).await;
-        node.runtime.step_clock(minutes);
-        if loses_sandbox {
-            let pod_sandbox_id =
-                node.runtime.list_pod_sandbox(Default::default()).await.unwrap().items.remove(0).id;
-            node.runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id }).await.unwrap();
-        }
-        node.exit("a", 1).await;
-        pass(60).await;
-
-        let outcome = (node.is_ready(), node.called("sandbox"), node.called("start a"));
-        assert_eq!(
-            outcome,
-            (true, 1 + usize::from(loses_sandbox), 2),
-            "{minutes} {:?}",
-            node.runtime.calls()
-        );
-    }
-}
