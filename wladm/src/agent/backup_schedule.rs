@@ -109,7 +109,8 @@ impl Series {
 impl Policy {
     /// When the next archive is due.
     pub(crate) fn due(&self, host: &Host, now: Timestamp) -> Result<Timestamp> {
-        let Some(newest) = self.newest(host, now)? else {
+        let archives = self.archives(host)?;
+        let Some(newest) = archives.last() else {
             let set_up = Timestamp::try_from(host.path(ETC).join("host.json").metadata()?.modified()?)?;
             return Ok(if set_up > now {
                 now
@@ -117,6 +118,13 @@ impl Policy {
                 set_up.saturating_add(self.interval.min(FIRST_DELAY))?
             });
         };
+
+        // A wrong clock has dated some archive. Users and other hosts go by dates, so they need a new one.
+        let passed = archives.iter().map(|name| name.created).filter(|created| *created <= now);
+        if passed.max() != Some(newest.created) {
+            return Ok(now);
+        }
+
         let interval = match newest.reason.ends_with(INCOMPLETE) {
             true => self.interval / 4,
             false => self.interval,
@@ -126,15 +134,20 @@ impl Policy {
         Ok(if needs_encryption { now } else { newest.created.saturating_add(interval)? })
     }
 
-    /// The newest archive. Dates in the future, left by a wrong clock, do not count.
-    fn newest(&self, host: &Host, now: Timestamp) -> Result<Option<Name>> {
+    /// The archive that was written last, whatever its date.
+    pub(crate) fn newest(&self, host: &Host) -> Result<Option<Name>> {
+        Ok(self.archives(host)?.pop())
+    }
+
+    /// The archives of the series, in the order of writing.
+    fn archives(&self, host: &Host) -> Result<Vec<Name>> {
         let is_member = |name: &Name| {
             matches!(
                 (self.series, name.reason.strip_prefix(SCHEDULED)),
                 (Series::State, Some("")) | (Series::Volumes, Some(VOLUMES | INCOMPLETE))
             )
         };
-        Ok(catalog::scheduled(host)?.into_iter().rfind(|name| is_member(name) && name.created <= now))
+        Ok(catalog::scheduled(host)?.into_iter().filter(is_member).collect())
     }
 }
 
@@ -159,7 +172,7 @@ impl Runner {
             let host = current.borrow_and_update().clone();
             let policy = self.series.policy(&host, &host.machine.name);
             let (report, pause) = match &policy {
-                Some(policy) if self.is_standby(&host).await => {
+                Some(policy) if self.is_standby(&host, policy).await => {
                     (None, STANDBY_INTERVAL.min(policy.interval.unsigned_abs()))
                 }
                 Some(policy) => self.round(&host, policy).await,
@@ -191,7 +204,7 @@ impl Runner {
         loop {
             let mut next = wake;
             if self.series == Series::Volumes {
-                let own = policy.and_then(|policy| policy.newest(host, Timestamp::now()).ok()?);
+                let own = policy.and_then(|policy| policy.newest(host).ok()?);
                 self.keeper.round(host, &self.client, policy.map(|policy| policy.keep), own).await;
                 if let Ok(Err(error)) = timeout(READ_TIMEOUT, stranded::forget_returned(&self.client)).await {
                     debug!("cannot check the pods that backups have stopped: {error:#}");
@@ -212,14 +225,14 @@ impl Runner {
     }
 
     /// Whether another control plane covers the series. Without the API, this one could not copy volumes either.
-    async fn is_standby(&self, host: &Host) -> bool {
+    async fn is_standby(&self, host: &Host, policy: &Policy) -> bool {
         let nodes = self.client.api::<Node>();
         for name in self.series.predecessors(&host.cluster, &host.machine.name) {
             let Ok(Ok(node)) = timeout(READ_TIMEOUT, nodes.get(&Key::new("", name))).await else {
                 warn!(node = name, "cannot read the Node; not taking over its volume backups");
                 return true;
             };
-            if node.is_some_and(|node| self.series.is_covered_by(&node, Timestamp::now())) {
+            if node.is_some_and(|node| self.series.is_covered_by(&node, Timestamp::now(), policy.interval)) {
                 return true;
             }
         }
@@ -309,7 +322,7 @@ impl Runner {
             return Ok(Some(failure.to_owned()));
         }
 
-        let Some(newest) = policy.newest(host, Timestamp::now())? else { return Ok(None) };
+        let Some(newest) = policy.newest(host)? else { return Ok(None) };
         match self.series {
             Series::State => catalog::prune(host, &newest, policy.keep)?,
             // The other control planes need not wait for the upload.

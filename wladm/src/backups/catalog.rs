@@ -28,6 +28,8 @@ const RESTORED: &str = "-restored-";
 const PLAIN: &str = ".backup";
 const ENCRYPTED: &str = ".backup.age";
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
+/// Begins the name of the file of [`record_order`], in the backup directory.
+const ORDER_PREFIX: &str = ".order";
 
 /// `CLUSTER_NODE_TIME_REASON.backup`, or `CLUSTER_NODE_TIME_REASON.ID.backup.age`. DNS names have no underscore, so
 /// hosts can share a directory. Sorts by time.
@@ -136,7 +138,7 @@ pub(crate) fn archives(directory: &Path) -> Result<Vec<String>> {
     Ok(names.into_iter().filter_map(|name| name.into_string().ok()).filter(|name| is_archive(name)).collect())
 }
 
-/// The scheduled archives that `host` wrote of this cluster, oldest first. One that was renamed, or whose
+/// The scheduled archives that `host` wrote of this cluster, in the order of writing. One that was renamed, or whose
 /// manifest cannot be read, is not among them.
 pub(crate) fn scheduled(host: &Host) -> Result<Vec<Name>> {
     // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
@@ -152,15 +154,34 @@ pub(crate) fn scheduled(host: &Host) -> Result<Vec<Name>> {
     let mut all = Vec::from_iter(
         archives(&directory(host))?.iter().filter_map(|name| Name::parse(name)).filter(is_own),
     );
-    all.sort();
+
+    // An archive that the file lacks was written after it.
+    let order = fs::read_to_string(order_file(host)).unwrap_or_default();
+    let position = |name: &str| order.lines().position(|line| line == name).unwrap_or(usize::MAX);
+    all.sort_by_cached_key(|name| (position(&name.to_string()), name.clone()));
     Ok(all)
 }
 
-/// The archives in the series of `verified` that have `keep` newer ones. `verified` is the newest even if the clock was
-/// set back. Archives with volumes have a retention of their own.
+/// Makes `next`, which is about to be written, the last of the [`scheduled`] archives. A file lists the earlier ones for
+/// as long as a wrong clock has left their dates out of order.
+pub(super) fn record_order(host: &Host, next: &Name) -> Result<()> {
+    let names = scheduled(host)?;
+    if names.iter().chain([next]).is_sorted() {
+        return files::remove(&order_file(host)).map(drop);
+    }
+
+    let lines = Vec::from_iter(names.iter().map(Name::to_string));
+    files::write_secret(&order_file(host), lines.join("\n")).map(drop)
+}
+
+fn order_file(host: &Host) -> PathBuf {
+    directory(host).join(format!("{ORDER_PREFIX}_{}_{}", host.cluster.config.name, writer(host)))
+}
+
+/// The archives in the series of `verified` that have `keep` newer ones. `names` begin with the oldest, and `verified`
+/// counts as the newest. Archives with volumes have a retention of their own.
 pub(crate) fn expired(mut names: Vec<Name>, verified: &Name, keep: usize) -> Vec<Name> {
     names.retain(|name| name != verified && name.is_in_series_of(verified));
-    names.sort();
     names.truncate((names.len() + 1).saturating_sub(keep));
     names
 }

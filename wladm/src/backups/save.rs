@@ -142,7 +142,12 @@ impl PartialArchive {
 
         let file = file.with_context(|| format!("cannot write to {}", directory.display()))?;
         let name = output.is_none_or(is_directory).then_some(name);
-        Ok(Self { host: host.clone(), manifest, path, name, partial, file })
+        let draft = Self { host: host.clone(), manifest, path, name, partial, file };
+
+        if let Some(name) = draft.name.as_ref().filter(|_| reason == catalog::SCHEDULED) {
+            catalog::record_order(host, name)?;
+        }
+        Ok(draft)
     }
 
     /// Creates the temporary file for an unencrypted archive. If archives are meant to be encrypted, it avoids the

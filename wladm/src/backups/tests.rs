@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 use age::secrecy::ExposeSecret;
 use anyhow::{Result, bail};
 use jiff::{SignedDuration, Timestamp};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
@@ -299,11 +302,70 @@ fn the_schedule_follows_from_the_archives_on_disk() {
     let (_root, host) = host();
     File::open(host.path("/etc/windlass/host.json")).unwrap().set_modified(at(0).into()).unwrap();
     assert_eq!(due(&host, at(0)).unwrap(), at(0) + SignedDuration::from_mins(10));
-    for (hour, reason) in [(1, SCHEDULED), (5, "manual"), (1_000, SCHEDULED)] {
+    for (hour, reason) in [(1, SCHEDULED), (5, "manual")] {
         plant(&host, hour, reason);
     }
     assert_eq!(due(&host, at(6)).unwrap(), at(13));
     assert_eq!(due(&host, at(20)).unwrap(), at(13));
+}
+
+#[test]
+fn an_archive_that_is_dated_ahead_is_older_than_the_next_and_makes_one_due_at_its_date() {
+    let (_root, host) = host();
+    let ahead = plant(&host, 500_000, SCHEDULED);
+    assert_eq!(due(&host, at(0)).unwrap(), at(0));
+
+    drop(PartialArchive::new(&host, SCHEDULED, None).unwrap());
+    let next = plant(&host, 499_990, SCHEDULED);
+    let order = Vec::from_iter(catalog::scheduled(&host).unwrap().iter().map(|name| name.path(&host)));
+    assert_eq!(order, [ahead, next]);
+    assert_eq!([499_999, 500_000].map(|hour| due(&host, at(hour)).unwrap()), [at(500_002), at(500_000)]);
+}
+
+/// Runs the schedule once an hour, on a clock that steps by hours or decades and is right in the end.
+#[test]
+fn the_archives_that_were_written_last_stay_however_the_clock_steps() {
+    const HOURS: i64 = 40;
+    const INTERVAL_HOURS: i64 = 3;
+    const KEEP: usize = 3;
+
+    for seed in 0..12 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let (_root, mut host) = host();
+        host.cluster.config.backup.recipients = vec!["age1".to_owned()];
+        host.cluster.config.backup.interval.0 = SignedDuration::from_hours(INTERVAL_HOURS);
+        File::open(host.path("/etc/windlass/host.json")).unwrap().set_modified(at(-1).into()).unwrap();
+        fs::create_dir_all(catalog::directory(&host)).unwrap();
+        let policy = Series::State.policy(&host, "cp1").unwrap();
+
+        let mut offset = 0;
+        let mut written = Vec::new();
+        let mut last_hour = 0;
+        for hour in 0..HOURS {
+            if hour >= HOURS / 2 {
+                offset = 0;
+            } else if hour > 0 && random.random_ratio(1, 4) {
+                offset = *[0, 10, -10, 100_000, -499_000].choose(&mut random).unwrap();
+            }
+
+            // The seconds keep two names apart when the clock shows an hour twice.
+            let now = at(hour + offset) + SignedDuration::from_secs(hour);
+            if policy.due(&host, now).unwrap() <= now {
+                let name = Name::new(&host, now, SCHEDULED).unwrap();
+                catalog::record_order(&host, &name).unwrap();
+                fs::write(name.path(&host), "").unwrap();
+                written.push(name);
+                last_hour = hour;
+            }
+            catalog::prune(&host, &policy.newest(&host).unwrap().unwrap(), KEEP).unwrap();
+
+            let expected = &written[written.len().saturating_sub(KEEP)..];
+            assert_eq!(catalog::scheduled(&host).unwrap(), expected, "seed {seed}, hour {hour}");
+            assert!(policy.due(&host, now).unwrap() > now, "seed {seed}, hour {hour}: it repeats");
+            assert!(offset != 0 || hour - last_hour < INTERVAL_HOURS, "seed {seed}, hour {hour}: overdue");
+        }
+        assert_eq!(names(&catalog::directory(&host)).len(), KEEP, "seed {seed}: only archives are left");
+    }
 }
 
 #[test]

@@ -43,13 +43,15 @@ impl Series {
 
     /// Whether the standbys of `node` can leave this series to it. One that is down covers it until the next archive is
     /// due, so a reboot causes no backup. This is no lock: two writers cost only a second archive.
-    pub(crate) fn is_covered_by(self, node: &Node, now: Timestamp) -> bool {
+    pub(crate) fn is_covered_by(self, node: &Node, now: Timestamp, interval: SignedDuration) -> bool {
         let text = node.metadata.annotations.as_ref().and_then(|all| all.get(&annotation(self)));
         let report = text.and_then(|text| serde_json::from_str::<Report>(text).ok());
         if crate::cluster::is_ready(node) {
             report.is_none_or(|report| now <= report.deadline)
         } else {
-            report.is_some_and(|report| report.failure.is_none() && now < report.due)
+            // A time beyond the interval is from a wrong clock, and a host that is down cannot correct it.
+            let is_upcoming = |due: Timestamp| now < due && now.duration_until(due) <= interval;
+            report.is_some_and(|report| report.failure.is_none() && is_upcoming(report.due))
         }
     }
 }
@@ -161,6 +163,8 @@ mod tests {
             ("Unknown", None, -1, true),
             ("Unknown", Some("not uploaded"), -1, false),
             ("Unknown", None, 0, false),
+            ("Unknown", None, -3600, true),
+            ("Unknown", None, -3601, false),
         ] {
             let report = Report::new(Timestamp::UNIX_EPOCH, SignedDuration::from_secs(60), failure);
             let node = api::decode::from_value(&json!({
@@ -168,7 +172,8 @@ mod tests {
                 "status": {"conditions": [{"type": "Ready", "status": ready}]},
             }));
             let now = Timestamp::from_second(second).unwrap();
-            assert_eq!(Series::Volumes.is_covered_by(&node.unwrap(), now), is_covered, "{ready} {second}");
+            let found = Series::Volumes.is_covered_by(&node.unwrap(), now, SignedDuration::from_hours(1));
+            assert_eq!(found, is_covered, "{ready} {second}");
         }
     }
 }

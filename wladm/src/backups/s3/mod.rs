@@ -100,10 +100,14 @@ impl Bucket {
     ///
     /// Returns a warning if those still take up space. That is no failure: buckets are protected so on purpose.
     pub(crate) async fn sync(&self, directory: &Path, newest: &Name, keep: usize) -> Result<Option<String>> {
-        match self.ensure_uploaded(directory, newest).await? {
-            Some(series) => self.delete(catalog::expired(series, newest, keep), None).await,
-            None => Ok(Some(CANNOT_LIST.to_owned())),
-        }
+        let Some(mut series) = self.ensure_uploaded(directory, newest).await? else {
+            return Ok(Some(CANNOT_LIST.to_owned()));
+        };
+
+        // A later date means that a clock is or was wrong, so such an archive neither expires nor displaces another.
+        series.retain(|name| name <= newest);
+        series.sort();
+        self.delete(catalog::expired(series, newest, keep), None).await
     }
 
     /// Uploads `newest` from `directory` unless the bucket has it. Returns the archives of its series that the bucket

@@ -76,6 +76,13 @@ async fn only_the_own_series_expires_in_any_xml_namespace() {
 }
 
 #[tokio::test]
+async fn archives_that_are_dated_ahead_displace_no_other() {
+    let fixture = Fixture::new(&[1, 2, 20, 21].map(name)).await;
+    fixture.sync(3, 2).await.unwrap();
+    assert_eq!(fixture.names(), [2, 3, 20, 21].map(name));
+}
+
+#[tokio::test]
 async fn a_failed_upload_expires_nothing_and_is_aborted_then_or_later() {
     let fixture = Fixture::new(&[name(1)]).await;
     for (day, rejected, unfinished) in [

@@ -232,7 +232,7 @@ impl Directory {
     pub(super) fn add(&mut self, node: &str, is_up: bool, holdings: Holdings) {
         self.failures.extend(holdings.failure.filter(|_| is_up).map(|why| (node.to_owned(), why)));
         self.up.extend(is_up.then(|| node.to_owned()));
-        self.checks.add(node, holdings.check);
+        self.checks.add(node, holdings.check, self.now);
 
         for (file, index) in holdings.archives {
             let Some(name) = Name::parse(&file) else { continue };

@@ -76,9 +76,14 @@ impl Check {
 }
 
 impl Checks {
-    pub(super) fn add(&mut self, node: &str, check: Option<Check>) {
-        let check = check.filter(|check| Some(&check.repository) == self.repository.as_ref());
-        self.results.extend(check.map(|check| (node.to_owned(), check)));
+    pub(super) fn add(&mut self, node: &str, check: Option<Check>, now: Timestamp) {
+        let Some(check) = check.filter(|check| Some(&check.repository) == self.repository.as_ref()) else {
+            return;
+        };
+
+        // A date from a clock that was ahead would vouch for all archives until then.
+        let verified = check.verified.filter(|verified| *verified <= now);
+        self.results.insert(node.to_owned(), Check { verified, ..check });
     }
 
     /// The index without the copies whose snapshots are gone.
@@ -155,8 +160,11 @@ impl Directory {
             }
             Err(_) => last.map(|last| last.missing.clone()).unwrap_or_default(),
         };
-        let verified =
-            if failure.is_none() { Some(newest.created) } else { last.and_then(|last| last.verified) };
+        let verified = match failure {
+            None => Some(newest.created),
+            // If the clock was set back, the earlier date would vouch for the archive that has just failed.
+            Some(_) => last.and_then(|last| last.verified).filter(|verified| *verified <= newest.created),
+        };
         let listed = listed.ok().filter(|_| failure.is_none());
         let delay = (started.elapsed() * RETRY_FACTOR).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
 
@@ -431,6 +439,25 @@ mod tests {
                 node == "cp1"
             );
             assert_eq!(directory.for_recovery().best(&database(node)).is_some(), holder != Some("cp2"));
+        }
+    }
+
+    #[test]
+    fn a_check_by_a_clock_that_was_ahead_vouches_for_no_later_archive() {
+        let Fixture { host, .. } = &fixture();
+        let archives = [1, 2].map(|number| backup(host, number, "db1")).map(|(name, index, _)| (name, index));
+        let (newest, index) = &archives[1];
+        let failed = |last: Option<&Check>| {
+            directory(host, &archives, last).check(host, Err("damaged".to_owned()), newest, last).unwrap().0
+        };
+        let passed = |number| Check { verified: Some(day(number)), failure: None, ..failed(None) };
+
+        // It is day 100.
+        for (check, is_unverified) in
+            [(passed(2), false), (passed(150), true), (failed(Some(&passed(50))), true)]
+        {
+            let checks = directory(host, &archives, Some(&check)).checks;
+            assert_eq!(checks.is_unverified(newest, &index.copies), is_unverified, "{check:?}");
         }
     }
 

@@ -212,8 +212,12 @@ fn an_archive_that_stays_among_all_stays_once_it_is_mirrored() {
     let retention = retention(2, "db6 web1");
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
-        let all =
-            Vec::from_iter((1..12).map(|number| archive(&host, number, words.choose(&mut random).unwrap())));
+        // It is day 100. With odd seeds, the writer's clock is at times far behind or ahead.
+        let starts = if seed % 2 == 0 { &[80][..] } else { &[80, 80, 0, 200] };
+        let all = Vec::from_iter((1..12).map(|number| {
+            let start = starts.choose(&mut random).unwrap();
+            archive(&host, start + number, words.choose(&mut random).unwrap())
+        }));
         let pairs = || all.iter().map(|(name, index)| (name, index.as_ref()));
         let wanted = retention.kept(pairs());
 

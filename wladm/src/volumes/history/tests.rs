@@ -10,6 +10,8 @@ use rand::{Rng, SeedableRng};
 use super::{History, Kind, MAX_EVENTS, Predecessor, Provenance};
 
 const NODES: [&str; 4] = ["w1", "w2", "w3", "w4"];
+/// What may be wrong with a clock, in seconds: ten hours or ten years, either way.
+const OFFSETS: [i64; 5] = [0, 36_000, -36_000, 315_360_000, -315_360_000];
 
 #[derive(Clone, Debug)]
 struct Data {
@@ -37,14 +39,25 @@ struct Life {
 
 impl Life {
     fn draw(seed: u64, steps: i64) -> Self {
+        Self::draw_with_clocks(seed, steps, &[0])
+    }
+
+    /// Each step is that of one of three control planes, whose clocks now and then jump to one of the `offsets`.
+    fn draw_with_clocks(seed: u64, steps: i64, offsets: &[i64]) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
+        let mut clocks = [0; 3];
         let disks = [(NODES[0], Data { writes: Vec::new(), generation: 0 })].into();
         let mut life =
             Self { history: History::default(), home: NODES[0], disks, backups: Vec::new(), events: 0 };
 
         for second in 0..steps {
+            let offset = &mut clocks[random.random_range(0..3)];
+            if random.random_ratio(1, 3) {
+                *offset = *offsets.choose(&mut random).unwrap();
+            }
+
             life.write(second * 2);
-            life.step(&mut random, Timestamp::from_second(second).unwrap());
+            life.step(&mut random, Timestamp::from_second(second + *offset).unwrap());
             life.write(second * 2 + 1);
         }
         life
@@ -72,7 +85,7 @@ impl Life {
                 (*node, data.clone(), history.then(Kind::Adoption, node, predecessor, &[source]))
             }
             (4, _) if random.random_ratio(1, 3) => {
-                let data = Data { writes: vec![-1 - now.as_second()], generation: 0 };
+                let data = Data { writes: vec![random.random_range(i64::MIN..0)], generation: 0 };
                 let kind = *[Kind::Restore, Kind::Import].choose(random).unwrap();
                 (source, data, history.then(kind, source, None, &[]))
             }
@@ -145,6 +158,33 @@ fn the_first_archive_has_the_most_writes_of_the_consistent_ones() {
             let ranked = life.history.rank(Timestamp::MAX, life.copies());
             assert_eq!(ranked[0].copy.0, best.data.writes, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn wrong_clocks_give_up_no_write_of_the_volume_and_the_next_backup_is_the_best() {
+    for seed in 0..1000 {
+        let steps = 1 + i64::try_from(seed % 30).unwrap();
+        let mut life = Life::draw_with_clocks(seed, steps, &OFFSETS);
+        let current = life.disks[life.home].clone();
+        let now = Timestamp::from_second(steps).unwrap();
+        assert_eq!(life.history.rank(now, life.copies())[0].copy.0, current.writes, "seed {seed}");
+
+        // A wrong date may give up an archive, but then another one has all its writes.
+        life.disks.clear();
+        let ranked = life.history.rank(now, life.copies());
+        for entry in ranked.iter().filter(|entry| current.writes.starts_with(entry.copy.0)) {
+            let mut usable = ranked.iter().filter(|other| !other.is_given_up);
+            assert!(usable.any(|other| other.copy.0.starts_with(entry.copy.0)), "seed {seed}: {life:?}");
+        }
+
+        life.backups.push(Backup {
+            data: current.clone(),
+            created: now,
+            is_consistent: true,
+            is_legacy: false,
+        });
+        assert_eq!(life.history.rank(now, life.copies())[0].copy.0, current.writes, "seed {seed}");
     }
 }
 

@@ -55,6 +55,9 @@ pub struct RestoreArgs {
     /// Do not ask before replacing a control plane's data.
     #[arg(long, short)]
     yes: bool,
+    /// Restore an archive that is dated after this host's clock, because the clock of its writer was ahead.
+    #[arg(long)]
+    trust_clock: bool,
     /// Restore only the archive's local volumes, into the running cluster.
     #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store", "HostSettings"])]
     pub(crate) volumes: bool,
@@ -64,6 +67,18 @@ pub struct RestoreArgs {
     reader: SourceArgs,
     #[command(flatten)]
     host: HostArgs,
+}
+
+impl RestoreArgs {
+    /// Only the user knows which of the two clocks is wrong. A restore takes its revisions from this host's.
+    fn clock_problem(&self, created: Timestamp, now: Timestamp) -> Option<String> {
+        (!self.trust_clock && now.duration_until(created) > MAX_CLOCK_SKEW).then(|| {
+            format!(
+                "this host's clock is before the archive's date, {created:.0}: set the clock, or add --trust-clock if \
+                 it is right"
+            )
+        })
+    }
 }
 
 /// Restores the cluster, or completes what an earlier run began.
@@ -145,10 +160,7 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
     } else {
         args.host.examine(&host)?
     };
-    let mut problems = Vec::new();
-    if Timestamp::now().duration_until(created) > MAX_CLOCK_SKEW {
-        problems.push(format!("this host's clock is before the archive's date, {created:.0}: set the clock"));
-    }
+    let mut problems = Vec::from_iter(args.clock_problem(created, Timestamp::now()));
     let known = present.iter().flat_map(|present| present.cluster.store_members());
     let former: Vec<_> = cluster.store_members().chain(known).cloned().collect();
     problems.extend(still_running(&host, &former, Source::Archive).await);
@@ -319,5 +331,28 @@ async fn report(
             "\nVolumes keep their present data. Once all surviving nodes are Ready, this gives up the others, and recovers the lost volumes:"
         );
         suggest!("  {}", command!("wladm volume recover --all {}", built(&flags)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn an_archive_that_is_dated_ahead_needs_the_users_word() {
+        for (line, minutes, is_rejected) in
+            [("restore a", 5, false), ("restore a", 600, true), ("restore a --trust-clock", 600, false)]
+        {
+            let matches =
+                RestoreArgs::augment_args(Command::new("restore")).get_matches_from(line.split(' '));
+            let created = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
+
+            let problem = RestoreArgs::from_arg_matches(&matches)
+                .unwrap()
+                .clock_problem(created, Timestamp::UNIX_EPOCH);
+            assert_eq!(problem.is_some(), is_rejected, "{line} {minutes}");
+        }
     }
 }

@@ -61,7 +61,8 @@ fn an_updated_copy_is_exact_after_changes_that_neither_size_nor_mtime_shows() {
         drop(writer.stdin.take());
         assert!(writer.wait().unwrap().success());
         shell(&root, AFTER);
-        let changed = tree::update_stage(&root, &directory, later, &mut |_| Ok(())).unwrap();
+        let since = layout::begin_copy(&[]);
+        let changed = tree::update_stage(&root, &directory, since, &mut |_| Ok(())).unwrap();
         assert_eq!((changed, stamp() == before), (0, filesystem != "tmpfs"), "{filesystem}");
 
         // The pods have resumed.

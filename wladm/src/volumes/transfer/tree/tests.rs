@@ -30,7 +30,7 @@ fn a_copy_keeps_metadata_links_and_holes() {
     xattr::set(&sparse, b"user.a", b"\0\n").unwrap();
 
     let mut stream = Vec::new();
-    let stats = pack(from, Timestamp::MAX, &mut stream).unwrap();
+    let stats = pack(from, crate::volumes::layout::begin_copy(&[]), &mut stream).unwrap();
     assert!(stats.files == 6 && stats.changed == 0 && stats.bytes < 4 << 20, "{stats:?}");
     assert_eq!(pack(from, Timestamp::UNIX_EPOCH, &mut Vec::new()).unwrap().changed, 6);
     let to = unpack(&mut &stream[..], staging.path()).unwrap();
@@ -79,4 +79,24 @@ fn no_stream_writes_outside_its_directory() {
         let result = unpack(&mut &out.finish().unwrap()[..], tempdir().unwrap().path());
         assert_eq!((result.is_ok(), outside.path().read_dir().unwrap().count()), (is_valid, 0), "{result:?}");
     }
+}
+
+#[test]
+fn a_file_from_a_clock_that_was_ahead_is_unchanged_and_a_step_back_hides_no_write() {
+    let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+
+    // The copy began at minute 1000, an hour ago.
+    for (ctime, now, expected) in [
+        (999, 1060, false),
+        (1000, 1060, true),
+        (1060, 1060, true),
+        (1600, 1060, false),
+        (1600, 1660, true),
+        (1050, 1010, true),
+        (450, 460, true),
+    ] {
+        let found = super::walk::may_have_changed((ctime * 60, 0), at(1000), at(now), Some(at(1060)));
+        assert_eq!(found, expected, "{ctime} at {now}");
+    }
+    assert!(super::walk::may_have_changed((1600 * 60, 0), at(1000), at(1060), None), "on a file server");
 }

@@ -20,12 +20,15 @@ use nix::libc;
 use nix::sys::stat::Mode;
 
 use super::{Inode, MAX_DEPTH, Record, UNSUPPORTED, pinned, xattr};
+use crate::node::mounts;
 
 const MAX_HARD_LINKED_FILES: u32 = 1_000_000;
 /// A pod's lease on a file delays its opening by up to 45 seconds. Many of them would look like a node that has stalled.
 const MAX_LEASE_WAIT: Duration = Duration::from_mins(1);
 /// File timestamps come from a clock that lags by up to one timer tick.
 pub(crate) const TIMESTAMP_LAG: SignedDuration = SignedDuration::from_millis(10);
+/// Covers a step of the clock between the start of a copy and that of its walk.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 /// Takes a tree in the order of its stream.
 pub(super) trait Visitor {
@@ -39,10 +42,11 @@ pub(super) trait Visitor {
 pub(super) fn walk(root: &Path, start: Timestamp, visitor: &mut dyn Visitor) -> Result<u64> {
     let handle = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(root);
     let handle = handle.with_context(|| format!("cannot read {}", root.display()))?;
-    let start = start - TIMESTAMP_LAG;
     let mut walk = Walk {
         visitor,
-        start: (start.as_second(), start.subsec_nanosecond().into()),
+        start: start - TIMESTAMP_LAG,
+        began: (Timestamp::now(), Instant::now()),
+        is_remote: mounts::outlasts_host(root),
         device: handle.metadata()?.dev(),
         path: root.to_owned(),
         links: HashMap::new(),
@@ -57,9 +61,29 @@ pub(super) fn walk(root: &Path, start: Timestamp, visitor: &mut dyn Visitor) -> 
     Ok(walk.changed)
 }
 
+/// Whether a file with this ctime may have been written since `start`. The clock shows `now`, and would show `steady` if
+/// nobody had set it meanwhile. Without `steady`, the ctime is from another host's clock.
+pub(super) fn may_have_changed(
+    ctime: (i64, i64),
+    start: Timestamp,
+    now: Timestamp,
+    steady: Option<Timestamp>,
+) -> bool {
+    let split = |time: Timestamp| (time.as_second(), i64::from(time.subsec_nanosecond()));
+
+    // A later ctime is from when the clock was ahead, and would spoil every copy until that date.
+    let latest = steady.map_or(Timestamp::MAX, |steady| now.max(steady) + MAX_CLOCK_SKEW);
+    let is_set_back = now < start;
+    is_set_back || (split(start)..=split(latest)).contains(&ctime)
+}
+
 struct Walk<'a> {
     visitor: &'a mut dyn Visitor,
-    start: (i64, i64),
+    start: Timestamp,
+    /// When the walk began, by both clocks.
+    began: (Timestamp, Instant),
+    /// Whether a file server sets the ctimes, by a clock that may be ahead by any amount.
+    is_remote: bool,
     device: u64,
     /// The current file, for errors.
     path: PathBuf,
@@ -112,7 +136,9 @@ impl Walk<'_> {
         };
 
         let after = handle.metadata()?;
-        self.changed += u64::from((after.ctime(), after.ctime_nsec()) >= self.start);
+        let ctime = (after.ctime(), after.ctime_nsec());
+        let steady = (!self.is_remote).then(|| self.began.0 + self.began.1.elapsed());
+        self.changed += u64::from(may_have_changed(ctime, self.start, Timestamp::now(), steady));
         self.visitor.record(&Record::End { size })
     }
 
