@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use client::{Client, Config, Credentials, Protocol};
 use futures_util::future::select_ok;
+use jiff::Timestamp;
 use tokio::time::timeout;
 
 /// A REST client for the API server at `authority`, a host and port.
@@ -37,6 +38,27 @@ pub(crate) async fn first_ready(
         })
     };
     Ok(select_ok(servers.iter().map(ask)).await?.0)
+}
+
+/// The clock of whichever of `servers` responds first. It needs no credentials, since a rejection has a `Date` too.
+pub(crate) async fn time(servers: &[SocketAddr], ca: &str, limit: Duration) -> Result<Timestamp> {
+    anyhow::ensure!(!servers.is_empty(), "no control plane is known");
+    let ask = |server: &SocketAddr| {
+        let server = server.to_string();
+        Box::pin(async move {
+            let client = client(&server, ca, Credentials::default())?;
+            let request = http::Request::get("/version").body(Default::default())?;
+            let response = client.rest().send(request).await?;
+            date(response.headers())
+        })
+    };
+    Ok(timeout(limit, select_ok(servers.iter().map(ask))).await??.0)
+}
+
+/// The `Date` of a response.
+pub(super) fn date(headers: &http::HeaderMap) -> Result<Timestamp> {
+    let date = headers.get(http::header::DATE).and_then(|date| date.to_str().ok());
+    Ok(jiff::fmt::rfc2822::parse(date.context("its response has no Date")?)?.timestamp())
 }
 
 /// Fails unless the server's `/readyz` passes for this client.

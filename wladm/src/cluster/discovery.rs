@@ -99,8 +99,7 @@ async fn check_clock(client: &Client) -> Result<()> {
     let response = response.map_err(|error| {
         anyhow!("{error}. If its certificate lacks that name, use a control plane's IP address or add it to extraSANs")
     })?;
-    let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
-    let server_time = jiff::fmt::rfc2822::parse(date.context("its response has no Date")?)?.timestamp();
+    let server_time = connect::date(response.headers())?;
     ensure!(
         (before - MAX_CLOCK_SKEW..=Timestamp::now() + MAX_CLOCK_SKEW).contains(&server_time),
         "its clock says {server_time}, this host's {before:.0}: {SET_CLOCK}"

@@ -68,7 +68,7 @@ pub(crate) async fn revision(client: &Client) -> Result<u64> {
     Ok(version.with_context(|| format!("the Secret {NAME} was deleted"))?.parse()?)
 }
 
-/// Stores `entries` with `time`, and drops those from before `obsolete`.
+/// Stores `entries` with `time`, and drops those from before `obsolete` if the list is full.
 pub(crate) async fn store(
     client: &Client,
     entries: &[Revocation],
@@ -76,7 +76,7 @@ pub(crate) async fn store(
     obsolete: Timestamp,
 ) -> Result<()> {
     let add = |data: &mut Data| {
-        drop_obsolete(data, obsolete);
+        make_space(data, entries.len(), obsolete);
         entries.iter().try_for_each(|entry| Revocation { time, ..entry.clone() }.add_to(data))
     };
     update_secret(client, NAME, add).await.map(drop)
@@ -116,8 +116,12 @@ impl Revocation {
     }
 }
 
-fn drop_obsolete(data: &mut Data, obsolete: Timestamp) {
-    data.retain(|key, value| !decode(key, value).is_ok_and(|entry| entry.time < obsolete));
+/// Drops nothing without need: if the clock was ahead at a CA's creation, or behind at a revocation, an entry only seems
+/// obsolete.
+fn make_space(data: &mut Data, needed: usize, obsolete: Timestamp) {
+    if data.len() + needed > MAX_ENTRIES {
+        data.retain(|key, value| !decode(key, value).is_ok_and(|entry| entry.time < obsolete));
+    }
 }
 
 fn decode(key: &str, value: &ByteString) -> Result<Revocation> {
@@ -129,14 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_never_moves_back_and_only_obsolete_ones_are_dropped() {
+    fn an_entry_never_moves_back_and_only_obsolete_ones_are_dropped_from_a_full_list() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let entry = |name, second| Revocation { time: at(second), ..Revocation::node(name) };
         let stored = r#"{"version": 1, "user": "system:node:a", "time": "1970-01-01T00:00:09Z"}"#;
         let mut data = Data::from([(entry("a", 0).key(), ByteString(stored.into()))]);
         entry("b", 3).add_to(&mut data).unwrap();
         entry("a", 7).add_to(&mut data).unwrap();
-        drop_obsolete(&mut data, at(4));
+        make_space(&mut data, 1, at(36_000));
+        assert_eq!(data.len(), 2, "the CA is dated ahead");
+
+        make_space(&mut data, MAX_ENTRIES - 1, at(4));
         assert_eq!(
             Vec::from_iter(data.iter().map(|(key, value)| decode(key, value).unwrap())),
             [entry("a", 9)]

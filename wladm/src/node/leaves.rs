@@ -39,6 +39,8 @@ pub(crate) const SUPER_ADMIN_CONF: &str = "super-admin.conf";
 /// The identity of `admin.conf` in a hardened cluster.
 const CLUSTER_ADMIN: &str = "cluster-admin";
 const API_SERVER: &str = "apiserver";
+/// The extension of a worker's certificate from before its last renewal.
+const PREVIOUS: &str = "crt.previous";
 
 /// The files `NAME.crt` and `NAME.key` in the PKI directory. A renewal keeps the key, so that one rename
 /// replaces the certificate and no reader sees a mismatched pair.
@@ -198,6 +200,29 @@ impl Leaf {
         )
     }
 
+    /// Whether the certificate is expired at `now`, or not valid yet.
+    pub(crate) fn is_out_of_date(&self, host: &Host, now: Timestamp) -> bool {
+        self.chain(host).is_ok_and(|chain| !chain[0].is_valid_at(now))
+    }
+
+    /// Swaps a worker's certificate with its previous one, if API servers accept that at `now`. Should `now` be wrong, a
+    /// later call swaps them back.
+    pub(crate) fn revert(&self, host: &Host, now: Timestamp) -> Result<()> {
+        let Some(pem) = files::read_optional(&self.path(host, PREVIOUS))? else { return Ok(()) };
+        let key = self.key(host)?;
+        let cas = bundle(host, self.ca)?;
+
+        let is_usable = |own: &Certificate| {
+            own.is_for(&key) && own.is_valid_at(now) && cas.iter().any(|ca| own.is_issued_by(ca))
+        };
+        if Certificate::parse_all(&pem).is_ok_and(|chain| is_usable(&chain[0])) {
+            let present = files::read(&self.path(host, "crt"))?;
+            files::write_public(&self.path(host, "crt"), pem)?;
+            files::write_public(&self.path(host, PREVIOUS), present)?;
+        }
+        Ok(())
+    }
+
     /// Whether a worker got this leaf under 0.2.0, so that `wladm node remove` knows its key only after a renewal.
     pub(crate) fn is_unrecorded(&self, host: &Host) -> bool {
         self.name == PROXY_CLIENT
@@ -271,8 +296,31 @@ impl Leaf {
     }
 
     fn write(&self, host: &Host, key: &KeyPair, chain: &str) -> Result<()> {
+        if !host.machine.control_plane {
+            self.keep_fallback(host, chain)?;
+        }
+
         files::write_secret(&self.path(host, "key"), key.serialize_pem())?;
         files::write_public(&self.path(host, "crt"), chain).map(drop)
+    }
+
+    /// Keeps the certificate that `next` replaces. If the signer's clock is ahead, only that lets a worker ask again once
+    /// the clock is corrected.
+    fn keep_fallback(&self, host: &Host, next: &str) -> Result<()> {
+        let Ok(present) = self.chain(host) else { return Ok(()) };
+        let first = |pem: &str| Certificate::parse_all(pem).ok().map(|mut chain| chain.swap_remove(0));
+        let previous = files::read(&self.path(host, PREVIOUS)).ok().and_then(|pem| first(&pem));
+
+        // Two renewals in a row may both be dated by the wrong clock, so the certificate from before them stays.
+        let is_repeated = previous.zip(first(next)).is_some_and(|(previous, next)| {
+            let Certificate { not_before, not_after, .. } = present[0];
+            let age = next.not_before.duration_since(not_before).abs();
+            previous.not_before <= not_before && age < not_after.duration_since(not_before) / 100
+        });
+        if !is_repeated {
+            files::write_public(&self.path(host, PREVIOUS), &present[0].pem)?;
+        }
+        Ok(())
     }
 
     fn path(&self, host: &Host, extension: &str) -> PathBuf {

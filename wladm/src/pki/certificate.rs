@@ -35,6 +35,10 @@ impl Certificate {
         self.x509().is_some_and(|own| *own.public_key().subject_public_key.data == *key.public_key_raw())
     }
 
+    pub(crate) fn is_valid_at(&self, time: Timestamp) -> bool {
+        (self.not_before..=self.not_after).contains(&time)
+    }
+
     /// Whether it has the signature of `ca`.
     pub(crate) fn is_issued_by(&self, ca: &Self) -> bool {
         let both = self.x509().zip(ca.x509());

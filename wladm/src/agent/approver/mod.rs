@@ -29,6 +29,7 @@ use self::request::Request;
 use crate::agent::certs::issued::{self, ClientKey, Record};
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
+use crate::cluster::discovery::MAX_CLOCK_SKEW;
 use crate::cluster::record::ClusterRecord;
 use crate::cluster::{previous_release, token};
 use crate::node::leaves::PROXY_USER;
@@ -327,7 +328,8 @@ impl Approver {
         let Some(mut claim) = claim.or_else(|| node.as_ref().map(|_| Claim::new(name))) else {
             return Ok(());
         };
-        if at < claim.requested || claim.key == request.key && at == claim.requested {
+        let is_recorded = claim.key == request.key && at == claim.requested;
+        if is_recorded || !supersedes(at, claim.requested, Timestamp::now()) {
             return Ok(());
         }
         (claim.key, claim.requested) = (request.key.clone(), at);
@@ -343,6 +345,14 @@ impl Approver {
     }
 }
 
+/// Whether a CSR that was created `at` is later than the claim's last. A date in the future is from a wrong clock and
+/// orders nothing: only a CSR that was just created is then surely the later one.
+fn supersedes(at: Timestamp, requested: Timestamp, now: Timestamp) -> bool {
+    let is_ahead = |time| now.duration_until(time) > MAX_CLOCK_SKEW;
+    let is_fresh = now.duration_since(at) <= MAX_CLOCK_SKEW;
+    !is_ahead(at) && if is_ahead(requested) { is_fresh } else { at >= requested }
+}
+
 /// What to do with a claim that is not bound to a Node.
 #[derive(Debug, PartialEq, Eq)]
 enum ClaimAction {
@@ -354,7 +364,8 @@ enum ClaimAction {
 
 /// `lifetime` is that of the certificate that was approved for the claim.
 fn plan_pending(claim: &Claim, has_node: bool, now: Timestamp, lifetime: Duration) -> ClaimAction {
-    match now.duration_since(claim.requested) {
+    // A claim from a clock that was ahead must not last until that date.
+    match now.duration_since(claim.requested).abs() {
         _ if has_node => ClaimAction::Bind,
         age if age.unsigned_abs() > lifetime => ClaimAction::Delete,
         age if age > ADDRESS_HOLD && !claim.addresses.is_empty() => ClaimAction::ReleaseAddresses,

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::report;
+use crate::cluster::connect;
 use crate::node;
 use crate::node::host::Host;
 use crate::node::leaves::{self, KUBELET_CLIENT, Leaf, RenewalReason};
@@ -26,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// Timeout for a CSR to be approved and signed.
 const CSR_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for an API server to tell its time.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Does what needs no API server: a control plane signs the leaves that need it, a worker installs the record's
 /// CA bundle. The agent calls it before it reads its own certificate.
@@ -92,17 +95,26 @@ impl Renewer {
         let own = host.clone();
         // The balancer shares this thread, and must not wait for the disk.
         spawn_blocking(move || repair(&own)).await??;
-        let due = self.publish(&host)?;
+
+        let invalid = withdraw_invalid(&host, cluster_time(&host).await)?;
+        let mut due = self.publish(&host)?;
+        due.retain(|(leaf, _)| invalid.iter().all(|other| other.name != leaf.name));
+        due.extend(invalid.into_iter().map(|leaf| (leaf, RenewalReason::Validity)));
         if host.machine.control_plane || due.is_empty() {
             return Ok(());
         }
+
         ensure_identity(&host)?;
         let results =
             join_all(due.iter().map(|(leaf, renewal_reason)| self.request(&host, leaf, *renewal_reason)))
                 .await;
+        let invalid = withdraw_invalid(&host, cluster_time(&host).await)?;
         node::ingress::refresh(&host)?;
         self.publish(&host)?;
-        due.iter().zip(results).try_for_each(|((leaf, _), result)| result.context(leaf.name))
+
+        due.iter().zip(results).try_for_each(|((leaf, _), result)| result.context(leaf.name))?;
+        ensure!(invalid.is_empty(), "a new certificate is not valid now: compare the control planes' clocks");
+        Ok(())
     }
 
     async fn request(&self, host: &Host, leaf: &Leaf, renewal_reason: RenewalReason) -> Result<()> {
@@ -138,6 +150,26 @@ fn due_leaves(host: &Host) -> Result<Vec<(Leaf, RenewalReason)>> {
             .extend(leaf.renewal_reason(host, Timestamp::now())?.or(unrecorded).map(|reason| (leaf, reason)));
     }
     Ok(found)
+}
+
+/// An API server's time, if a worker has a certificate that is not valid by its own clock, which may be wrong.
+async fn cluster_time(host: &Host) -> Option<Timestamp> {
+    let is_out_of_date = |leaf: &Leaf| leaf.is_out_of_date(host, Timestamp::now());
+    if host.machine.control_plane || !leaves::required_by(host).iter().any(is_out_of_date) {
+        return None;
+    }
+
+    connect::time(&host.api_servers(), &host.cluster.ca, CLOCK_TIMEOUT).await.ok()
+}
+
+/// Returns the leaves that are not valid at `now`, as after a renewal by a clock that was ahead, and reverts them.
+fn withdraw_invalid(host: &Host, now: Option<Timestamp>) -> Result<Vec<Leaf>> {
+    let Some(now) = now else { return Ok(Vec::new()) };
+
+    let mut invalid = leaves::required_by(host);
+    invalid.retain(|leaf| leaf.is_out_of_date(host, now));
+    invalid.iter().try_for_each(|leaf| leaf.revert(host, now))?;
+    Ok(invalid)
 }
 
 /// Whether no command is changing the configuration. `wladm config apply` holds the host's lock from signing with new
@@ -194,6 +226,54 @@ mod tests {
         let due =
             Vec::from_iter(due_leaves(&host).unwrap().into_iter().map(|(leaf, reason)| (leaf.name, reason)));
         assert_eq!(due, [("proxy-client", RenewalReason::Unrecorded)]);
+    }
+
+    #[test]
+    fn a_worker_renews_a_certificate_that_is_not_valid_yet_and_uses_the_previous_one_for_that() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let keys = Keys::create(&host.path(PKI)).unwrap();
+        host.machine.control_plane = false;
+        leaves::issue_all(&host, &keys).unwrap();
+
+        // rcgen's default validity spans two thousand years.
+        let path = host.pki("kubelet-client.crt");
+        let key_of = |name: &str| pki::parse_key(&files::read(&host.pki(name)).unwrap()).unwrap();
+        let key = key_of("kubelet-client.key");
+        let ca = rcgen::Issuer::new(rcgen::CertificateParams::default(), key_of("ca.key"));
+        let previous = rcgen::CertificateParams::default().signed_by(&key, &ca).unwrap().pem();
+        let untrusted =
+            rcgen::CertificateParams::default().self_signed(&key_of("kubelet.key")).unwrap().pem();
+        files::write_public(&path, &previous).unwrap();
+        files::write_public(&host.pki("kubelet.crt"), &untrusted).unwrap();
+
+        // The second renewal must not replace the fallback.
+        for leaf in leaves::required_by(&host) {
+            leaf.sign(&host, &keys).and_then(|()| leaf.sign(&host, &keys)).unwrap();
+        }
+
+        let withdraw =
+            |now| Vec::from_iter(withdraw_invalid(&host, now).unwrap().iter().map(|leaf| leaf.name));
+        assert!(withdraw(None).is_empty() && withdraw(Some(Timestamp::now())).is_empty());
+        let renewed = files::read(&path).unwrap();
+        assert_ne!(renewed, previous);
+
+        let corrected = Some(Timestamp::now() - pki::BACKDATE * 2);
+        assert_eq!(withdraw(corrected), ["kubelet-client", "kubelet", "proxy-client"]);
+        assert_eq!(files::read(&path).unwrap(), previous);
+        assert_eq!(withdraw(corrected), ["kubelet", "proxy-client"], "of another CA, and as early");
+
+        // The clocks were in fact behind, and by the right time the certificate in use has expired.
+        files::write_public(
+            &path,
+            keys.ca(pki::keys::CLUSTER_CA)
+                .unwrap()
+                .sign(&pki::Subject::default(), &key, Duration::ZERO)
+                .unwrap(),
+        )
+        .unwrap();
+        withdraw(Some(Timestamp::now() + Duration::from_hours(1)));
+        assert_eq!(files::read(&path).unwrap(), renewed);
     }
 
     #[test]

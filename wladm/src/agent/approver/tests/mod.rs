@@ -193,6 +193,7 @@ fn a_host_that_never_registers_keeps_its_addresses_for_15_minutes_and_its_name_f
         (&held, false, 10, ClaimAction::Wait(Duration::from_secs(1))),
         (&held, false, 900, ClaimAction::Wait(Duration::from_secs(60))),
         (&held, false, 901, ClaimAction::ReleaseAddresses),
+        (&held, false, -901, ClaimAction::ReleaseAddresses),
         (&held, true, 901, ClaimAction::Bind),
         (&released, false, 3600, ClaimAction::Wait(Duration::from_secs(60))),
         (&released, false, 3601, ClaimAction::Delete),
@@ -202,4 +203,15 @@ fn a_host_that_never_registers_keeps_its_addresses_for_15_minutes_and_its_name_f
     }
     let is_free = |claim: Claim| rules::unused(&of_node("w2", &["IP:192.0.2.21"]), &[], &[claim]).is_ok();
     assert_eq!([held, released].map(is_free), [false, true]);
+}
+
+#[test]
+fn a_new_key_replaces_one_that_is_dated_ahead_and_no_old_csr_does() {
+    let at = |minutes| Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
+
+    for (created, requested, expected) in
+        [(-5, -10, true), (-10, -5, false), (0, 600, true), (-30, 600, false), (600, 0, false)]
+    {
+        assert_eq!(supersedes(at(created), at(requested), at(0)), expected, "{created} {requested}");
+    }
 }

@@ -53,7 +53,8 @@ fn own_keys(host: &Host) -> Result<Vec<Issued<ClientKey>>> {
         // An unreadable leaf is recorded after its renewal.
         let Ok(chain) = leaf.chain(host) else { continue };
         let value = ClientKey { user: chain[0].user(), pin: chain[0].pin()? };
-        keys.push(Issued { value, time: chain[0].not_before + BACKDATE, expires: chain[0].not_after });
+        let time = (chain[0].not_before + BACKDATE).max(super::signer_created(&host.cluster));
+        keys.push(Issued { value, time, expires: chain[0].not_after });
     }
     Ok(keys)
 }

@@ -34,8 +34,10 @@ pub(crate) fn approved<T>(value: T, cluster: &ClusterRecord) -> Result<Issued<T>
     let flag = cluster.config.extra_flag(Component::ControllerManager, "cluster-signing-duration");
     let lifetime =
         flag.and_then(|text| process::flags::duration(text).ok()).unwrap_or(cluster.config.lifetime());
-    let time = Timestamp::now();
-    Ok(Issued { value, time, expires: time.saturating_add(lifetime.saturating_add(SIGNING_MARGIN))? })
+
+    let now = Timestamp::now();
+    let expires = now.saturating_add(lifetime.saturating_add(SIGNING_MARGIN))?;
+    Ok(Issued { value, time: now.max(signer_created(cluster)), expires })
 }
 
 /// Changes the record of `node`, and deletes it once it is empty. Fails on a conflict.
@@ -95,6 +97,12 @@ fn oldest_trusted(cluster: &ClusterRecord) -> Timestamp {
     trusted_since(&Certificate::parse_all(&cluster.ca).unwrap_or_default(), cluster)
 }
 
+/// The earliest time for a new entry, which must last as long as the signing CA even if a wrong clock has dated that.
+fn signer_created(cluster: &ClusterRecord) -> Timestamp {
+    let cas = Certificate::parse_all(&cluster.ca).unwrap_or_default();
+    trusted_since(cas.get(..1).unwrap_or_default(), cluster)
+}
+
 fn key(node: &str) -> Key {
     Key::new(NAMESPACE, format!("windlass-issued-{}", digest(node)))
 }
@@ -117,4 +125,22 @@ pub(crate) fn trusted_since(cas: &[Certificate], cluster: &ClusterRecord) -> Tim
 
 pub(crate) fn has_own_client_cas(cluster: &ClusterRecord) -> bool {
     cluster.config.extra_flag(crate::config::Component::Apiserver, "client-ca-file").is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_outlasts_a_ca_that_is_dated_ahead() {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(3000, 1, 1);
+        let ca = params.self_signed(&crate::pki::new_key().unwrap()).unwrap().pem();
+        let cluster = ClusterRecord { ca, ..ClusterRecord::default() };
+
+        let entry = approved([192, 0, 2, 9].into(), &cluster).unwrap();
+        let mut record = Record { unproved: vec![entry], ..Record::default() };
+        record.expire(Timestamp::now(), oldest_trusted(&cluster));
+        assert!(!record.is_empty());
+    }
 }
