@@ -12,6 +12,9 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::strtime::BrokenDownTime;
+use jiff::tz::Offset;
 use process::Drain;
 use tokio::sync::mpsc;
 use tracing::error;
@@ -19,6 +22,8 @@ use tracing::error;
 use super::count_dropped;
 use crate::settings::AuditArgs;
 
+/// The time in a backup's name.
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 /// Events written at once.
 const BATCH: usize = 1_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -120,7 +125,7 @@ impl Log {
     /// Renames `audit.log` to `audit-2026-01-31T12-00-00.000.log`, and removes the oldest backups.
     fn rotate(&mut self) -> io::Result<()> {
         let (stem, extension) = self.names();
-        let time = Timestamp::now().strftime("%Y-%m-%dT%H-%M-%S%.3f").to_string();
+        let time = self.next_backup_time().strftime(TIME_FORMAT).to_string();
         let backup = self.path.with_file_name(format!("{stem}{time}{extension}"));
         match fs::rename(&self.path, &backup) {
             // An external log rotation moved it.
@@ -151,7 +156,21 @@ impl Log {
         (format!("{}-", part(self.path.file_stem())), extension)
     }
 
-    fn remove_old_backups(&self) -> io::Result<()> {
+    /// Follows the newest backup even if the clock has stepped back: the newest events would otherwise be deleted first.
+    fn next_backup_time(&self) -> DateTime {
+        let (stem, _) = self.names();
+        let after = |path: &PathBuf| {
+            let name = path.file_name()?.to_str()?.strip_prefix(&stem)?;
+            let (time, _) = BrokenDownTime::parse_prefix(TIME_FORMAT, name).ok()?;
+            time.to_datetime().ok()?.checked_add(Duration::from_millis(1)).ok()
+        };
+
+        let after_newest = self.list_backups().unwrap_or_default().iter().find_map(after);
+        Offset::UTC.to_datetime(Timestamp::now()).max(after_newest.unwrap_or(DateTime::MIN))
+    }
+
+    /// The rotated files, newest first.
+    fn list_backups(&self) -> io::Result<Vec<PathBuf>> {
         let (stem, extension) = self.names();
         let mut old: Vec<PathBuf> = Vec::new();
         for entry in
@@ -169,6 +188,11 @@ impl Log {
         // Their names sort by time.
         old.sort();
         old.reverse();
+        Ok(old)
+    }
+
+    fn remove_old_backups(&self) -> io::Result<()> {
+        let old = self.list_backups()?;
         let is_expired = |path: &PathBuf| {
             let age = fs::metadata(path)
                 .and_then(|data| data.modified())
@@ -217,8 +241,6 @@ mod tests {
         log.open_file().unwrap();
         for event in ["one", "two", "three", "four", "five", "six", "seven"] {
             log.write(&[Bytes::from(event)]).unwrap();
-            // Backup names have millisecond resolution.
-            std::thread::sleep(Duration::from_millis(2));
         }
         log.finish_compression();
         let mut names: Vec<_> =
@@ -229,6 +251,21 @@ mod tests {
         assert_eq!(names.len(), 3, "{names:?}");
         assert!(names[0].to_string_lossy().ends_with(".log.gz"));
         assert_eq!(last, "seven\n");
+    }
+
+    #[test]
+    fn a_backup_that_is_dated_ahead_displaces_no_newer_one() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("audit-2999-01-01T00-00-00.000.log.gz"), "old").unwrap();
+        let path = format!("--audit-log-path={}/audit.log", directory.path().display());
+        let flags = ["", "--etcd-servers=unused", &path, "--audit-log-maxbackup=1"];
+
+        let mut log = Log::open(&Settings::parse_from(flags).audit).unwrap();
+        log.write(&[Bytes::from("new")]).unwrap();
+        log.rotate().unwrap();
+
+        let backups = log.list_backups().unwrap();
+        assert_eq!(Vec::from_iter(backups.iter().map(|path| fs::read_to_string(path).unwrap())), ["new\n"]);
     }
 
     #[test]

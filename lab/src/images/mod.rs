@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
@@ -52,19 +52,34 @@ pub(crate) fn run(lab: &Lab, source: &Path, names: &[String]) -> Result<()> {
 
 /// Lists the cached archives in the order in which they were loaded: a later one may move a tag.
 pub(crate) fn cached(lab: &Lab) -> Vec<PathBuf> {
-    let entries = fs::read_dir(lab.directory.join("images")).into_iter().flatten().flatten();
+    archives_in(&lab.directory.join("images"))
+}
+
+fn archives_in(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut all: Vec<_> =
         entries.map(|entry| entry.path()).filter(|path| path.extension() == Some("tar".as_ref())).collect();
-    all.sort_by_cached_key(|path| fs::metadata(path).and_then(|data| data.modified()).ok());
+    all.sort_by_cached_key(|path| modified(path));
     all
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|data| data.modified()).ok()
+}
+
+/// The mtime that puts a new archive last in `directory`, even if the clock was set back.
+fn next_mtime(directory: &Path, now: SystemTime) -> SystemTime {
+    let last = archives_in(directory).last().and_then(|path| modified(path));
+    last.map_or(now, |last| now.max(last + Duration::from_secs(1)))
 }
 
 fn cache(lab: &Lab, layout: &Layout) -> Result<PathBuf> {
     let directory = lab.directory.join("images");
     let path = directory.join(format!("{}.tar", layout.id()?));
     fs::create_dir_all(&directory)?;
-    let partial = tempfile::NamedTempFile::new_in(directory)?;
+    let partial = tempfile::NamedTempFile::new_in(&directory)?;
     layout.write(&partial)?;
+    partial.as_file().set_modified(next_mtime(&directory, SystemTime::now()))?;
     partial.as_file().sync_all()?;
     partial.persist(&path)?;
     Ok(path)
@@ -157,5 +172,22 @@ fn size(bytes: u64) -> String {
         format!("{:.1} kB", bytes as f64 / 1e3)
     } else {
         format!("{:.1} MB", bytes as f64 / 1e6)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archives_stay_in_the_order_of_loading_when_the_clock_is_set_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let loaded = [("c.tar", 20), ("b.tar", 10), ("a.tar", 30)].map(|(name, hour)| {
+            let path = directory.path().join(name);
+            let mtime = next_mtime(directory.path(), SystemTime::UNIX_EPOCH + Duration::from_hours(hour));
+            fs::File::create(&path).unwrap().set_modified(mtime).unwrap();
+            path
+        });
+        assert_eq!(archives_in(directory.path()), loaded);
     }
 }
