@@ -38,6 +38,11 @@ fn plan(tolerations: &[Toleration], taints: &[Taint], age: impl Fn(&Taint) -> Du
     taints.iter().filter(|taint| taint.effect == taints::NO_EXECUTE).filter_map(left).min()
 }
 
+/// A node that flaps between not ready and unreachable swaps these taints, which must not restart a toleration.
+fn timer_key(taint: &Taint) -> &str {
+    if taint.key == taints::UNREACHABLE { taints::NOT_READY } else { &taint.key }
+}
+
 pub(super) fn register(setup: &mut Setup) {
     let queue = WorkQueue::new();
     setup.watch(&queue, move |change: &Change<Pod>, queue, caches| {
@@ -74,8 +79,8 @@ struct Controller {
 #[derive(Clone)]
 struct PendingEviction {
     uid: String,
-    /// When each NoExecute taint was first seen to apply to the pod, by its key. As upstream, tolerations count from
-    /// then: `timeAdded` and the pod's start time are from clocks that may have been wrong.
+    /// When each NoExecute taint was first seen to apply to the pod, by [`timer_key`]. As upstream, tolerations
+    /// count from then: `timeAdded` and the pod's start time are from clocks that may have been wrong.
     first_seen: HashMap<String, Instant>,
 }
 
@@ -92,7 +97,7 @@ impl Controller {
         let now = Instant::now();
         let known = self.pending.lock().get(&key).filter(|known| known.uid == pod.uid()).cloned();
         let first_seen = |taint: &Taint| {
-            known.as_ref().and_then(|known| known.first_seen.get(&taint.key)).map_or(now, |at| *at)
+            known.as_ref().and_then(|known| known.first_seen.get(timer_key(taint))).map_or(now, |at| *at)
         };
         let age = |taint: &Taint| now.duration_since(first_seen(taint));
 
@@ -105,7 +110,8 @@ impl Controller {
             }
             Some(left) if !left.is_zero() => {
                 let evicting = taints.iter().filter(|taint| taint.effect == taints::NO_EXECUTE);
-                let first_seen = evicting.map(|taint| (taint.key.clone(), first_seen(taint))).collect();
+                let first_seen =
+                    evicting.map(|taint| (timer_key(taint).to_owned(), first_seen(taint))).collect();
                 self.pending
                     .lock()
                     .insert(key.clone(), PendingEviction { uid: pod.uid().to_owned(), first_seen });
@@ -135,6 +141,15 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_taints_of_a_flapping_node_share_a_timer() {
+        let [not_ready, unreachable, other] = [taints::NOT_READY, taints::UNREACHABLE, "k"]
+            .map(|key| Taint { key: key.into(), ..Default::default() });
+
+        assert_eq!(timer_key(&not_ready), timer_key(&unreachable));
+        assert_ne!(timer_key(&not_ready), timer_key(&other));
+    }
 
     #[test]
     fn the_shortest_toleration_decides() {

@@ -14,6 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 const MARGIN: Duration = Duration::from_millis(100);
 /// More missed start times than this cause a Warning event.
 const MAX_MISSED_STARTS: i64 = 100;
+/// A last run that is dated further ahead causes a Warning event.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 /// An event about the CronJob.
 pub(super) type Event = (EventType, &'static str, String);
@@ -157,6 +159,16 @@ fn plan_run(cron: &CronJob, schedule: &Schedule, jobs: &[Arc<Job>], now: Timesta
             let message = format!("invalid schedule: {} : {cause}", spec.schedule);
             plan.events.push((EventType::Warning, "InvalidSchedule", message));
         }
+
+        // As upstream, nothing runs meanwhile: if it is this host's clock that is behind, that would repeat runs.
+        let last = plan.status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
+        if let Some(last) = last.map(|time| time.0).filter(|last| now.duration_until(*last) > MAX_CLOCK_SKEW)
+        {
+            let message = format!(
+                "no Job starts before {last}, since a clock is or was wrong. If all clocks are right, create the CronJob again"
+            );
+            plan.events.push((EventType::Warning, "ScheduledInTheFuture", message));
+        }
         return;
     };
     if missed > MAX_MISSED_STARTS {
@@ -245,6 +257,19 @@ mod tests {
             "invalid schedule: 59 23 31 2 * : time difference between two schedules is less than 1 second"
         );
         assert_eq!(warning("59 23 29 2 *"), None);
+    }
+
+    #[test]
+    fn a_last_run_in_the_future_repeats_no_run_and_is_reported() {
+        for (now, is_reported) in [("2025-12-31T14:00:00Z", true), ("2025-12-31T23:59:00Z", false)] {
+            let plan = plan(&cron(json!({})), &[], now.parse().unwrap());
+            assert!(plan.create.is_none());
+            assert_eq!(
+                plan.events.iter().any(|event| event.1 == "ScheduledInTheFuture"),
+                is_reported,
+                "{now}"
+            );
+        }
     }
 
     #[test]
