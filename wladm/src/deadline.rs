@@ -1,5 +1,6 @@
 //! The deadline of a call to another host, which only transferred data postpones.
 
+use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -25,6 +26,11 @@ impl Deadline {
         let earned = Duration::from_secs(bytes as u64) / MIN_BYTES_PER_SECOND;
         let mut end = self.end();
         *end = (*end + earned).min(Instant::now() + self.limit);
+    }
+
+    /// A writer that records what `out` accepts as transferred.
+    pub(crate) fn recording<W: Write>(&self, out: W) -> impl Write {
+        Recording { out, deadline: self }
     }
 
     pub(crate) fn has_passed(&self) -> bool {
@@ -61,5 +67,41 @@ impl Deadline {
 
     fn end(&self) -> MutexGuard<'_, Instant> {
         self.end.lock().expect("no holder panics")
+    }
+}
+
+struct Recording<'a, W> {
+    out: W,
+    deadline: &'a Deadline,
+}
+
+impl<W: Write> Write for Recording<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).inspect(|written| self.deadline.record_transfer(*written))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_postpones_the_deadline_for_as_long_as_data_flows() {
+        let deadline = Deadline::after(Duration::from_secs(10));
+        let start = Instant::now();
+        let write_and_stall = async {
+            for _ in 0..10 {
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                deadline.recording(io::sink()).write_all(&vec![0; 1 << 20]).unwrap();
+            }
+            std::future::pending::<()>().await;
+        };
+
+        assert_eq!(deadline.within(write_and_stall).await, None);
+        assert_eq!(start.elapsed().as_secs(), 60);
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow};
 use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::deadline::MIN_BYTES_PER_SECOND;
 use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,6 +91,29 @@ impl Progress {
         }
     }
 
+    /// As [`Self::until`], for a transfer. The time limit begins anew for as long as the bytes `received` keep growing.
+    pub(crate) async fn until_stalled<T>(
+        &mut self,
+        text: &str,
+        mut received: impl FnMut() -> u64,
+        mut attempt: impl AsyncFnMut() -> Result<T>,
+    ) -> Result<T> {
+        let min_growth = self.limit.as_secs().saturating_mul(MIN_BYTES_PER_SECOND.into());
+        let mut before = received();
+        loop {
+            let error = match self.until(text, &mut attempt).await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+
+            let now = received();
+            if now.saturating_sub(before) <= min_growth {
+                return Err(error);
+            }
+            before = now;
+        }
+    }
+
     /// Clears the line, for other output.
     pub(crate) fn clear(&self) {
         if self.is_terminal {
@@ -122,5 +146,22 @@ mod tests {
         let started = Instant::now();
         assert!(taking(1000).await.unwrap_err().to_string().contains("gave up after 180 s"));
         assert!(started.elapsed() < Duration::from_secs(180) + ATTEMPT_TIMEOUT * 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_transfer_completes_and_one_that_stalls_or_trickles_ends() {
+        const TOTAL: u64 = 100 << 20;
+
+        for (bytes_per_second, stalls_at, expected) in
+            [(100 << 10, TOTAL, (true, 17)), (100 << 10, TOTAL / 4, (false, 9)), (100, TOTAL, (false, 3))]
+        {
+            let started = Instant::now();
+            let received = || (started.elapsed().as_secs() * bytes_per_second).min(stalls_at);
+            let attempt = async || if received() == TOTAL { Ok(()) } else { Err(anyhow!("behind")) };
+
+            let result =
+                Progress::new(Timeout { timeout: 180 }).until_stalled("Waiting", received, attempt).await;
+            assert_eq!((result.is_ok(), started.elapsed().as_secs() / 60), expected);
+        }
     }
 }

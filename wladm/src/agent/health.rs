@@ -14,6 +14,7 @@ use prometheus::{IntGaugeVec, register_int_gauge_vec};
 use tokio::time::{sleep_until, timeout};
 use tracing::{debug, info, warn};
 
+use super::addons;
 use super::probe_schedule::ProbeSchedule;
 use crate::health::conditions::{self, Debouncer, State};
 use crate::health::host_report::HostReport;
@@ -88,6 +89,12 @@ async fn run(
         if let Some(problem) = store.into_iter().next() {
             report.insert(Check::Store, Outcome::Failed(problem.failure));
         }
+        if let Some(outcome @ Outcome::Passed(_)) = report.get_mut(&Check::Host)
+            && let Some(failure) = addons::report::Report::of(&host).failures().next()
+        {
+            *outcome = Outcome::Failed(failure);
+        }
+
         // A worker checks the store only on request, so its condition and metric would be stale.
         let mut lasting = report.clone();
         lasting.retain(|check, _| *check != Check::Store || host.machine.control_plane);

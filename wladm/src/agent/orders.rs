@@ -38,10 +38,15 @@ async fn watch(client: Client, host: Host) -> Result<()> {
             continue;
         }
         let secret: Secret = client::decode(&event.object)?;
-        let Some(order) = Order::find(&secret.data.unwrap_or_default(), Timestamp::now())? else { continue };
+        let Some(order) = Order::stored(&secret.data.unwrap_or_default())? else { continue };
         if order.host != host.machine.name || !record_if_new(Path::new(HISTORY), &order.id)? {
             continue;
         }
+        if let Err(error) = order.ensure_current(Timestamp::now()) {
+            order.report(&host, &client, &State::Failed(format!("{error:#}"))).await?;
+            continue;
+        }
+
         info!(
             id = order.id,
             coordinator = order.coordinator,

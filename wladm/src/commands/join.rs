@@ -326,8 +326,7 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
         host.save()?;
     }
     host.supervisor.start(&[services::component(host, Component::Store)])?;
-    let promote = async || Store::connect(host, None).await?.promote(&own).await;
-    progress.until("Waiting for the learner to catch up", promote).await?;
+    setup::promote_learner(host, progress).await?;
     if host.settings.witness {
         return Ok(());
     }

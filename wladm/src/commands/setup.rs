@@ -13,13 +13,14 @@ use crate::cluster::record::ClusterRecord;
 use crate::config::{ClusterConfig, Component};
 use crate::machine::{Machine, STORE_DATA};
 use crate::network;
+use crate::node::data_directory::DataDirectory;
 use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings};
 use crate::node::settings::HostSettings;
 use crate::node::supervisor::Supervisor;
-use crate::node::{Binaries, StoreStart, address, data_links, release, runtime, services};
+use crate::node::{Binaries, StoreStart, address, data_links, data_move, release, runtime, services};
 use crate::progress::{Progress, Timeout};
 
 /// The error of a control plane whose data the cluster no longer needs.
@@ -213,6 +214,18 @@ pub(crate) async fn bootstrap_store(host: &mut Host, progress: &mut Progress) ->
         host.save()?;
     }
     host.supervisor.start_in_background(vec![services::component(host, Component::Store)]).await
+}
+
+/// Gives this host's learner its vote, once that has received the store's data.
+pub(crate) async fn promote_learner(host: &Host, progress: &mut Progress) -> Result<()> {
+    // The log is preallocated, so only the checkpoint shows progress.
+    let data = DataDirectory::of(host);
+    let usage = |directory: &Path| data_move::disk_usage(directory).unwrap_or_default();
+    let log = || if data.log.starts_with(&data.path) { usage(&data.log) } else { 0 };
+    let received = || usage(&data.path.join(".")).saturating_sub(log());
+
+    let promote = async || Store::connect(host, None).await?.promote(&host.machine).await;
+    progress.until_stalled("Waiting for the learner to catch up", received, promote).await
 }
 
 /// Waits until the API server of this control plane is ready, and returns a client for it. A witness takes any.

@@ -1,8 +1,11 @@
-//! The faults of this host's disks, address and services. Its agent reports them, so that a control plane sees them too.
+//! The faults of this host's disks, address, certificates and services. Its agent reports them, so that a control
+//! plane sees them too.
 
 use anyhow::Result;
+use jiff::Timestamp;
 use tokio::task::spawn_blocking;
 
+use super::certificates::{self, HostCertificate};
 use super::{Failure, Outcome, readiness};
 use crate::config::Component;
 use crate::node::host::Host;
@@ -32,10 +35,14 @@ pub(super) async fn check(host: &Host) -> Outcome {
 async fn first_failure(host: &Host) -> Result<Option<Failure>> {
     let own = host.clone();
     let observe = move || {
-        anyhow::Ok((missing_foundations(&own)?, own.supervisor.observe()?, own.supervisor.installed()?))
+        let mut failures = missing_foundations(&own)?;
+        failures.extend(
+            certificates::of_host(&own, Timestamp::now()).iter().filter_map(HostCertificate::failure),
+        );
+        anyhow::Ok((failures, own.supervisor.observe()?, own.supervisor.installed()?))
     };
-    let (missing, running, mut installed) = spawn_blocking(observe).await??;
-    if let Some(failure) = missing.into_iter().next() {
+    let (failures, running, mut installed) = spawn_blocking(observe).await??;
+    if let Some(failure) = failures.into_iter().next() {
         return Ok(Some(failure));
     }
 

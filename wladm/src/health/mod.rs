@@ -6,6 +6,7 @@
 //! A new check belongs to [`Scope::All`] alone, so that it fails `wladm status` and stops no upgrade.
 
 pub(crate) mod backups;
+pub(crate) mod certificates;
 pub(crate) mod conditions;
 pub(crate) mod host;
 pub(crate) mod host_report;

@@ -211,7 +211,7 @@ fn ensure_unnamed(host: &Host, source: &Path) -> Result<()> {
 }
 
 /// Ignores the exit status of du, which fails if a running pod deletes a file meanwhile.
-fn disk_usage(directory: &Path) -> Result<u64> {
+pub(crate) fn disk_usage(directory: &Path) -> Result<u64> {
     let output =
         std::process::Command::new("du").arg("-skx").arg(directory).output().context("cannot run du")?;
     let kibibytes =

@@ -54,8 +54,23 @@ struct Report {
 impl Order {
     /// The order in the Secret's entries, unless it has expired.
     pub(crate) fn find(data: &Data, now: Timestamp) -> Result<Option<Self>> {
-        let order = data.get(ENTRY).map(|json| FORMAT.decode::<Self>(&json.0, ENTRY)).transpose()?;
-        Ok(order.filter(|order| order.expires > now))
+        Ok(Self::stored(data)?.filter(|order| order.expires > now))
+    }
+
+    /// The order in the Secret's entries, even if it has expired.
+    pub(crate) fn stored(data: &Data) -> Result<Option<Self>> {
+        data.get(ENTRY).map(|json| FORMAT.decode(&json.0, ENTRY)).transpose()
+    }
+
+    /// Fails if the order has expired. A coordinator that is still waiting for it then has another clock.
+    pub(crate) fn ensure_current(&self, now: Timestamp) -> Result<()> {
+        let Self { coordinator, host, expires, .. } = self;
+        ensure!(
+            *expires > now,
+            "the order of {coordinator} expired at {expires:.0}, and the clock of {host} says {now:.0}: synchronize \
+             the clocks, and run the command again"
+        );
+        Ok(())
     }
 
     /// Writes the host's report.
@@ -133,6 +148,15 @@ mod tests {
         let is_free =
             |own, second| ensure_free(&version_1(), own, Timestamp::from_second(second).unwrap()).is_ok();
         assert_eq!([is_free("cp1", 59), is_free("cp2", 59), is_free("cp2", 60)], [true, false, true]);
+    }
+
+    #[test]
+    fn a_host_whose_clock_is_ahead_says_why_it_rejects_an_order() {
+        let order = Order::stored(&version_1()).unwrap().unwrap();
+        order.ensure_current(Timestamp::UNIX_EPOCH).unwrap();
+
+        let error = order.ensure_current(Timestamp::from_second(36_000).unwrap()).unwrap_err();
+        assert!(error.to_string().contains("the clock of w1 says 1970-01-01T10:00:00Z"), "{error}");
     }
 
     #[test]

@@ -96,6 +96,13 @@ fn a_host_that_cannot_start_pods_is_named_everywhere(lab: &Lab, directory: &Path
 
     on_worker("umount /var/log/pods")?;
     on_worker(&format!("rm /etc/cni/net.d/{foreign}"))?;
+
+    let archive = "/var/lib/windlass/images/broken.tar";
+    on_worker(&format!("install -D {} {archive}", directory.join(foreign).display()))?;
+    wait_for_condition(lab, "HostProblem", "AddonFailed")?;
+    rejected(lab.wladm_on("cp1", "status"), &["images/broken.tar on worker1"])?;
+
+    on_worker(&format!("rm {archive}"))?;
     wait_for_condition(lab, "HostProblem", "CheckPassed")?;
     ensure!(lab.wladm_on("worker1", "status")?.contains("a sandbox was created and removed"));
     expect(&on_worker("find /var/lib/kubelet/pods /var/log/pods -mindepth 1")?, "")

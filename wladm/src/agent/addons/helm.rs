@@ -11,12 +11,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::yaml::confidential;
 use client::{Client, ListOptions, Object};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
+use tokio::time::Instant;
 use tracing::info;
 
 use super::directory::Listing;
@@ -35,8 +36,8 @@ use crate::text::{comma_separated, hex};
 pub(crate) const SOURCE: &str = "addons.windlass.dev/source";
 /// Above Helm's own five minutes for a hook.
 const TIMEOUT: Duration = Duration::from_secs(360);
-/// The age at which a pending revision can no longer have a Helm that works on it.
-const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(420);
+/// A revision that was seen pending for so long can no longer have a Helm that works on it.
+const ABANDONED_AFTER: Duration = Duration::from_secs(420);
 /// What each revision adds to the back-off. It counts from the failed revision's start, so it exceeds [`TIMEOUT`].
 const BACKOFF_STEP_MINUTES: u64 = 10;
 const MAX_BACKOFF_MINUTES: u64 = 60;
@@ -82,6 +83,18 @@ pub(crate) struct Release<'a> {
     pub client: &'a Client,
     pub host: &'a Host,
     pub id: &'a ObjectId,
+}
+
+/// The UID of a release's newest revision, and when this agent first saw it. Its creationTimestamp is by another clock.
+#[derive(Default)]
+pub(crate) struct Sighting(Option<(String, Instant)>);
+
+impl Sighting {
+    /// Notes the newest revision, and returns for how long it has been the newest.
+    pub(crate) fn observe(&mut self, uid: &str, now: Instant) -> Duration {
+        self.0.take_if(|(seen, _)| seen != uid);
+        now - self.0.get_or_insert_with(|| (uid.to_owned(), now)).1
+    }
 }
 
 impl Chart {
@@ -162,8 +175,14 @@ impl Chart {
 }
 
 /// Compares the newest revision of a release with the digest of its document. While add-ons are starting, a missing
-/// dependency gets no back-off.
-pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp, is_starting: bool) -> Action {
+/// dependency gets no back-off. `watched` is the result of [`Sighting::observe`].
+pub(crate) fn plan(
+    newest: Option<&Secret>,
+    digest: &str,
+    now: Timestamp,
+    watched: Duration,
+    is_starting: bool,
+) -> Action {
     let Some(newest) = newest else { return Action::Upgrade(1) };
     let source = label(newest, SOURCE).strip_prefix(&format!("{}-", revision(newest)));
     let created = newest.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
@@ -181,16 +200,23 @@ pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp, is_sta
         }
         "deployed" if source == Some(digest) => Action::Nothing,
         status if !status.starts_with("pending-") => upgrade,
-        _ if source.is_some() && now.duration_since(created) > ABANDONED_AFTER => Action::Unlock,
+        _ if source.is_some() && watched > ABANDONED_AFTER => Action::Unlock,
         _ => Action::Wait,
     }
 }
 
 impl Release<'_> {
     /// Installs or upgrades the release, unless it is current.
-    pub(crate) async fn apply(&self, chart: &Chart, digest: &str, is_starting: bool) -> Result<()> {
+    pub(crate) async fn apply(
+        &self,
+        chart: &Chart,
+        digest: &str,
+        sighting: &mut Sighting,
+        is_starting: bool,
+    ) -> Result<()> {
         let newest = self.newest().await?;
-        let action = plan(newest.as_ref(), digest, Timestamp::now(), is_starting);
+        let watched = sighting.observe(newest.as_ref().map_or("", |newest| newest.uid()), Instant::now());
+        let action = plan(newest.as_ref(), digest, Timestamp::now(), watched, is_starting);
         let revision = match (action, &newest) {
             (Action::Nothing, _) => return Ok(()),
             (Action::Upgrade(revision), _) => revision,

@@ -9,6 +9,7 @@ pub(crate) mod inventory;
 pub(crate) mod manifest;
 mod objects;
 mod reconciler;
+pub(crate) mod report;
 mod schedule;
 mod summary;
 #[cfg(test)]

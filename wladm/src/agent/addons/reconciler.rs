@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::MANIFESTS;
 use super::directory::{Listing, ROOT};
-use super::helm::Release;
+use super::helm::{Release, Sighting};
 use super::inventory::{FileStatus, Inventory, Peers};
 use super::manifest::{self, Body, Manifest, ObjectId, Parsed};
 use super::objects::Objects;
@@ -37,6 +37,8 @@ struct Reconciler {
     inventory: Inventory,
     /// The resourceVersion that each object got from the present files.
     applied: BTreeMap<ObjectId, String>,
+    /// The newest revision of each chart in the present files.
+    sightings: BTreeMap<ObjectId, Sighting>,
     schedule: Schedule,
 }
 
@@ -47,7 +49,14 @@ pub(super) async fn run(client: Client, host: Host, mut changes: watch::Receiver
         inventory.publish(&client, &host.machine.name).await?;
     }
     let schedule = Schedule::new(Instant::now());
-    let mut reconciler = Reconciler { client, host, inventory, applied: BTreeMap::new(), schedule };
+    let mut reconciler = Reconciler {
+        client,
+        host,
+        inventory,
+        applied: BTreeMap::new(),
+        sightings: BTreeMap::new(),
+        schedule,
+    };
     loop {
         let listing = Listing::of(&directory);
         if !manifest::has_files(&listing) && reconciler.inventory.is_empty() {
@@ -122,6 +131,7 @@ impl Reconciler {
         let prune_at = due + PRUNE_DELAY;
         self.schedule = Schedule::new(due);
         self.applied.clear();
+        self.sightings.clear();
         while listing.is_current() {
             if Instant::now() < due {
                 timeout_at(due, changes.changed()).await.unwrap_or(Ok(()))?;
@@ -225,9 +235,12 @@ impl Reconciler {
         }
         match &manifest.body {
             Body::Chart(chart) => {
-                self.release(id)
-                    .apply(chart, &manifest.digest, self.schedule.is_starting(Instant::now()))
-                    .await
+                let is_starting = self.schedule.is_starting(Instant::now());
+                let mut sighting = self.sightings.remove(id).unwrap_or_default();
+                let applied =
+                    self.release(id).apply(chart, &manifest.digest, &mut sighting, is_starting).await;
+                self.sightings.insert(id.clone(), sighting);
+                applied
             }
             Body::Object(json) => {
                 let version = objects.apply(id, &manifest.version, json, self.applied.get(id)).await?;

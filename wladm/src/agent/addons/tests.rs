@@ -1,5 +1,7 @@
 //! What is parsed, applied and pruned, without a cluster.
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
@@ -153,7 +155,25 @@ fn helm_runs_only_for_a_release_that_is_not_current() {
         let secret = json!({"metadata": {"labels": labels, "creationTimestamp": "1970-01-01T00:00:00Z"}});
         let (secret, now) =
             (serde_json::from_value(secret).unwrap(), Timestamp::from_second(second).unwrap());
-        assert_eq!(helm::plan(Some(&secret), "d", now, true), expected, "{status} {source}");
+        let watched = Duration::from_secs(second.unsigned_abs());
+        assert_eq!(helm::plan(Some(&secret), "d", now, watched, true), expected, "{status} {source}");
+    }
+}
+
+#[test]
+fn a_pending_revision_is_abandoned_by_how_long_it_was_watched_and_not_by_its_date() {
+    let labels = json!({"version": "2", "status": "pending-upgrade", (helm::SOURCE): "2-d"});
+    let secret = json!({"metadata": {"labels": labels, "creationTimestamp": "1970-01-01T00:00:00Z"}});
+    let secret = serde_json::from_value(secret).unwrap();
+    let started = tokio::time::Instant::now();
+
+    for offset in [-36_000, 36_000] {
+        let mut sighting = helm::Sighting::default();
+        let actions = [("a", 0), ("a", 400), ("b", 500), ("b", 1000)].map(|(uid, second)| {
+            let watched = sighting.observe(uid, started + Duration::from_secs(second));
+            helm::plan(Some(&secret), "d", Timestamp::from_second(offset).unwrap(), watched, false)
+        });
+        assert_eq!(actions, [Action::Wait, Action::Wait, Action::Wait, Action::Unlock], "{offset}");
     }
 }
 
@@ -181,7 +201,8 @@ fn a_revision_that_lacked_a_dependency_is_repeated() {
         let secret =
             serde_json::from_value(json!({"metadata": metadata, "data": {"release": release}})).unwrap();
         let now = Timestamp::from_second(second).unwrap();
-        assert_eq!(helm::plan(Some(&secret), digest, now, is_starting), expected, "{cause} {second}");
+        let action = helm::plan(Some(&secret), digest, now, Duration::ZERO, is_starting);
+        assert_eq!(action, expected, "{cause} {second}");
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 
-pub(super) use self::status::Report;
+pub(super) use crate::agent::addons::report::Report;
 use crate::agent::addons::{MANIFESTS, directory, manifest};
 use crate::node::host::Host;
 

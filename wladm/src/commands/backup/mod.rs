@@ -6,6 +6,7 @@ mod restore;
 mod source;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -16,6 +17,7 @@ use crate::backups::s3::Bucket;
 use crate::backups::store_binary::StoreBinary;
 use crate::backups::{local_data, save};
 use crate::config::S3Url;
+use crate::deadline::Deadline;
 use crate::node::host::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
@@ -100,8 +102,8 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         volumes = saved.volumes;
         saved.path
     } else {
-        let save = save::from_store(host, "manual", output, |draft, snapshot| draft.write(snapshot));
-        progress.step("Writing and verifying the archive", save).await?
+        progress.show("Writing and verifying the archive");
+        save_store(host, output, args.timeout).await?
     };
 
     let mut location = path.display().to_string();
@@ -128,6 +130,20 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
     failures.extend(stranded.failures(host).await);
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
+}
+
+/// Writes an archive without volumes. The timeout begins anew while data is written, since the directory may be remote.
+async fn save_store(host: &Host, output: Option<&Path>, Timeout { timeout }: Timeout) -> Result<PathBuf> {
+    let deadline = Arc::new(Deadline::after(Duration::from_secs(timeout)));
+    let postponed = deadline.clone();
+
+    let save = save::from_store(host, "manual", output, move |draft, snapshot| {
+        draft.write(|out| snapshot(&mut postponed.recording(out)))
+    });
+    let result = deadline.within(save).await;
+    result.with_context(|| {
+        format!("Writing and verifying the archive: gave up after {timeout} s without progress")
+    })?
 }
 
 fn verify(archive: &Archive) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 
 use crate::agent::orders::started;
@@ -29,10 +29,10 @@ pub async fn run(id: &str) -> Result<()> {
     report(State::Running).await?;
     // Held through the last report, which must not overwrite that of a later order.
     let lock = lock(&order, timeout).await;
-    ensure!(current()?.expires > Timestamp::now(), "the order has expired");
-    let result = match &lock {
-        Ok(_) => perform(&order.action, timeout).await,
-        Err(error) => Err(anyhow!("{error:#}")),
+    let result = match (current()?.ensure_current(Timestamp::now()), &lock) {
+        (Ok(()), Ok(_)) => perform(&order.action, timeout).await,
+        (Ok(()), Err(error)) => Err(anyhow!("{error:#}")),
+        (Err(expired), _) => Err(expired),
     };
     match result {
         Ok(has_changed) => report(State::Done { has_changed }).await,

@@ -1,22 +1,26 @@
 //! Compares the hosts' clocks, by the `Date` of a response from each.
 //!
 //! A wrong clock fails the verification of certificates, and makes a Node NotReady. So each host is asked directly,
-//! without verification and without credentials. A false response can cause only a false report.
+//! without verification and without credentials. A false response can cause only a false report. A witness serves only
+//! its store, which needs both.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use futures_util::future::ready;
+use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use process::{https, tls};
-use tokio::time::sleep;
+use proto::etcd::StatusRequest;
+use proto::etcd::maintenance_client::MaintenanceClient;
+use tokio::time::{sleep, timeout};
 
 use super::Difference;
 use super::observed::ClusterView;
 use crate::cluster::discovery::MAX_CLOCK_SKEW;
-use crate::machine::API_PORT;
+use crate::machine::{API_PORT, Machine};
 use crate::node::host::Host;
+use crate::node::members;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Hosts that have not responded by then are left out.
@@ -56,7 +60,12 @@ pub(crate) async fn differences(host: &Host, view: &ClusterView) -> Vec<Differen
     let others =
         others.buffer_unordered(MAX_CONCURRENT_HOSTS).filter_map(ready).take_until(sleep(TOTAL_TIMEOUT));
 
-    let mut clocks: Vec<_> = others.collect().await;
+    let witnesses =
+        view.record.witnesses.iter().filter(|witness| host.machine.control_plane && witness.name != *own);
+    let witnesses = join_all(witnesses.map(|witness| witness_clock(host, witness)));
+
+    let (mut clocks, witnesses) = tokio::join!(others.collect::<Vec<_>>(), witnesses);
+    clocks.extend(witnesses.into_iter().flatten());
     clocks.sort_by(|one, other| one.host.cmp(&other.host));
     clocks.push(Clock {
         host: own.clone(),
@@ -73,7 +82,19 @@ async fn offset(client: &https::Client, address: SocketAddr) -> Option<SignedDur
     let request = http::Request::get(format!("https://{address}/livez")).body(Default::default()).ok()?;
     let response = https::send(client, request, |_| true, MAX_BODY_BYTES, TIMEOUT).await.ok()?;
 
-    let date = response.headers().get(http::header::DATE)?.to_str().ok()?;
+    offset_of_date(response.headers())
+}
+
+async fn witness_clock(host: &Host, witness: &Machine) -> Option<Clock> {
+    let mut store = MaintenanceClient::new(members::channel(host, witness).ok()?);
+    let response = timeout(TIMEOUT, store.status(StatusRequest {})).await.ok()?.ok()?;
+
+    let offset = offset_of_date(response.metadata().as_ref())?;
+    Some(Clock { host: witness.name.clone(), is_control_plane: true, offset })
+}
+
+fn offset_of_date(headers: &http::HeaderMap) -> Option<SignedDuration> {
+    let date = headers.get(http::header::DATE)?.to_str().ok()?;
     Some(Timestamp::now().duration_until(jiff::fmt::rfc2822::parse(date).ok()?.timestamp()))
 }
 

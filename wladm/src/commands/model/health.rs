@@ -114,7 +114,7 @@ fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
         found.push(lockout);
         return found;
     }
-    found.extend(member.certificates.iter().filter_map(|one| one.difference()));
+    found.extend(member.certificates.iter().filter_map(certificates::difference));
     found.extend(member.services.iter().filter(|one| !one.is_up).map(|one| service_down(member, one, view)));
     if quorum::loss(&view.control_planes).is_some() {
         return found;
@@ -131,10 +131,7 @@ fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
     let failed = member.checks.values().filter_map(Outcome::failure);
     let failed = failed.filter(|one| !view.store.iter().any(|known| known.cause.starts_with(&one.cause)));
     found.extend(failed.map(relay));
-    let remedy = "correct that file, and check it with `wladm addons status`";
-    found.extend(
-        member.addons.problems.iter().map(|problem| Difference::fault("AddonFailed", problem, remedy)),
-    );
+    found.extend(member.addons.failures().map(Difference::from));
     if member.addons.is_pending {
         found.push(Difference::drift(
             "AddonPending",

@@ -42,8 +42,7 @@ pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
     host.save()?;
     hardened::write_files(&host)?;
     host.supervisor.start(&[services::component(&host, Component::Store)])?;
-    let promote = async || Store::connect(&host, None).await?.promote(&own).await;
-    progress.until("Waiting for the learner to catch up", promote).await?;
+    setup::promote_learner(&host, &mut progress).await?;
 
     // An alarm outlasts the member that raised it.
     let store = Store::connect(&host, None).await?;
