@@ -153,6 +153,17 @@ pub(crate) fn build_deb(
     Ok(destination.join(deb_name(architecture)))
 }
 
+/// Builds only the lab's image, from this machine's `binaries` and with the fastest compression, and returns its path.
+pub(crate) fn build_lab_image(root: &Path, binaries: &Path, directory: &Path) -> Result<PathBuf> {
+    check_tools()?;
+    let toolchain = Toolchain::host()?;
+    let destination = create(directory)?;
+
+    Package { root, toolchain: &toolchain, binaries, time: source_date(root)?, xz_level: 0 }
+        .write(&[Format::Image], &destination)?;
+    Ok(destination.join(Format::Image.file_name(toolchain.architecture)))
+}
+
 pub(crate) fn deb_name(architecture: Architecture) -> String {
     Format::Deb.file_name(architecture)
 }

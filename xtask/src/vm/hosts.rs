@@ -50,6 +50,13 @@ pub(super) const LAPTOP: Host = Host {
     ..FIREWALLD
 };
 
+/// Debian 13 with sshd.
+pub(super) const SERVER: Host = Host {
+    name: "debian13",
+    packages: &["login", "systemd-resolved", "openssh-server", "e2fsprogs"],
+    ..FIREWALLD
+};
+
 /// Debian 13 with its SELinux policy, enforcing.
 pub(super) const SELINUX: Host = Host {
     name: "debian13-selinux",
@@ -65,7 +72,7 @@ pub(super) const SELINUX: Host = Host {
     numa_nodes: 1,
 };
 
-/// Debian 12 with nothing else: 0.2.0 works beside neither Docker nor firewalld.
+/// Debian 12 with nothing else.
 pub(super) const PLAIN: Host = Host {
     name: "debian12",
     suite: "bookworm",

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 
 use super::hosts::Host;
 use super::link::Relay;
@@ -20,6 +21,8 @@ pub(super) const FILES: &str = "files.tar";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const MEMORY_MEBIBYTES: u32 = 3072;
 const SWAP_BYTES: u64 = 256 << 20;
+/// The size of /dev/vdd, which is empty.
+const DATA_BYTES: u64 = 4 << 30;
 
 /// Powered off on drop, and when this process exits.
 pub(super) struct Machine {
@@ -65,6 +68,7 @@ impl Machine {
     pub(super) fn replace_disks(&self) -> Result<()> {
         self.power_off()?;
         File::create(self.file("swap"))?.set_len(SWAP_BYTES)?;
+        File::create(self.file("data"))?.set_len(DATA_BYTES)?;
         let mut create = Command::new("qemu-img");
         create.args(["create", "-f", "qcow2", "-F", "raw", "-b"]).arg(self.image.join("root.img"));
         output(create.arg(self.file("qcow2"))).map(drop)
@@ -72,13 +76,18 @@ impl Machine {
 
     /// Call it on the main thread: QEMU is killed when the calling thread ends.
     pub(super) fn power_on(&self) -> Result<()> {
+        self.power_on_at(Timestamp::now())
+    }
+
+    /// As [`Self::power_on`], with `time` in the hardware clock.
+    pub(super) fn power_on_at(&self, time: Timestamp) -> Result<()> {
         let (agent, log) = (self.file("agent"), self.file("qemu.log"));
         for stale in [&agent, &self.file("link")].into_iter().filter(|path| path.exists()) {
             fs::remove_file(stale)?;
         }
         let mut qemu = self.qemu.lock().expect("no holder of the lock panics");
-        let qemu =
-            qemu.insert(self.command().stderr(File::create(&log)?).spawn().context("cannot run setpriv")?);
+        let qemu = qemu
+            .insert(self.command(time).stderr(File::create(&log)?).spawn().context("cannot run setpriv")?);
         let deadline = Instant::now() + START_TIMEOUT;
         while !agent.exists() {
             let is_starting = qemu.try_wait()?.is_none() && Instant::now() < deadline;
@@ -97,7 +106,7 @@ impl Machine {
         Ok(())
     }
 
-    fn command(&self) -> Command {
+    fn command(&self, time: Timestamp) -> Command {
         let (name, number, architecture) = (self.name(), self.number, self.host.architecture);
         let (board, emulated_cpu, console, agent_port) = match architecture {
             Architecture::Amd64 => ("pc", "qemu64", "ttyS0", ["-serial", "chardev:agent"]),
@@ -127,6 +136,8 @@ impl Machine {
             .args(["-drive", &format!("file={name}.qcow2,format=qcow2,if=virtio")])
             .args(["-drive", &format!("file={FILES},format=raw,if=virtio,readonly=on")])
             .args(["-drive", &format!("file={name}.swap,format=raw,if=virtio")])
+            .args(["-drive", &format!("file={name}.data,format=raw,if=virtio")])
+            .args(["-rtc", &time.strftime("base=%Y-%m-%dT%H:%M:%S").to_string()])
             .args(["-netdev", &link])
             .args(["-device", &format!("virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{number},romfile=")])
             .arg("-chardev")

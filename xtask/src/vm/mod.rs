@@ -99,7 +99,10 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
             image::remove(&work)?;
         }
         fs::create_dir_all(&work)?;
-        packages::pack(root, &work, deb, previous.as_deref())?;
+        let lab_image = (scenario == Scenario::Container)
+            .then(|| packages::build_lab_image(root, &work, deb))
+            .transpose()?;
+        packages::pack(root, &work, deb, previous.as_deref(), lab_image.as_deref())?;
         let machines = (1..)
             .zip(scenario.hosts())
             .map(|(number, host)| Machine::new(number, host, image::prepare(root, &cache, host)?, &work));

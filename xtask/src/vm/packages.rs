@@ -12,7 +12,7 @@ use crate::dist::{self, Architecture};
 
 /// The commit of the release that the upgrade starts from.
 const PREVIOUS_RELEASE: &str = "cee6e0e2";
-const MANIFESTS: [&str; 9] = [
+const MANIFESTS: [&str; 10] = [
     "addon.yaml",
     "cluster.yaml",
     "previous-cluster.yaml",
@@ -21,6 +21,7 @@ const MANIFESTS: [&str; 9] = [
     "numa-cluster.yaml",
     "numa-kubelet.conf",
     "selinux.yaml",
+    "stateful.yaml",
     "workloads.yaml",
 ];
 
@@ -60,8 +61,21 @@ pub(super) fn build_previous(root: &Path, cache: &Path) -> Result<PathBuf> {
     Ok(deb)
 }
 
-/// Writes the guests' archive into `work`: the manifests, previous.deb, and dist/ for the install script.
-pub(super) fn pack(root: &Path, work: &Path, deb: &Path, previous: Option<&Path>) -> Result<()> {
+/// Builds the lab's image in `work`, from the binaries of an amd64 package.
+pub(super) fn build_lab_image(root: &Path, work: &Path, deb: &Path) -> Result<PathBuf> {
+    let unpacked = tempfile::tempdir_in(work)?;
+    output(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(unpacked.path()))?;
+    dist::build_lab_image(root, &unpacked.path().join("usr/bin"), work)
+}
+
+/// Writes the guests' archive into `work`: the manifests, previous.deb, lab.tar.gz, and dist/ for the install script.
+pub(super) fn pack(
+    root: &Path,
+    work: &Path,
+    deb: &Path,
+    previous: Option<&Path>,
+    lab_image: Option<&Path>,
+) -> Result<()> {
     let files = tempfile::tempdir_in(work)?;
     let directory = files.path().join("dist");
     fs::create_dir(&directory)?;
@@ -71,6 +85,9 @@ pub(super) fn pack(root: &Path, work: &Path, deb: &Path, previous: Option<&Path>
     if let Some(previous) = previous {
         ensure!(architecture(previous)? == Architecture::Amd64, "{} is not for amd64", previous.display());
         dist::tree::copy(previous, &files.path().join("previous.deb"))?;
+    }
+    if let Some(lab_image) = lab_image {
+        dist::tree::copy(lab_image, &files.path().join("lab.tar.gz"))?;
     }
     for name in MANIFESTS {
         dist::tree::copy(&root.join("xtask/guest").join(name), &files.path().join(name))?;

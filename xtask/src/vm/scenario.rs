@@ -10,7 +10,8 @@ use clap::ValueEnum;
 use super::guest::Guest;
 use super::hosts::{self, Host};
 use super::steps::{
-    cluster, cluster_file, example, host_software, lab, numa, power, recovery, selinux, upgrade, workloads,
+    clock, cluster, cluster_file, data_disk, example, host_software, lab, lab_container, numa, power,
+    recovery, selinux, upgrade, workloads,
 };
 
 type Step = (&'static str, fn(&[Guest]) -> Result<()>);
@@ -34,6 +35,12 @@ pub(crate) enum Scenario {
     Arm64,
     /// Debian 13 with Docker and firewalld: a lab of an ordinary user with sudo.
     Lab,
+    /// Debian 13 with Docker and firewalld: the lab's container.
+    Container,
+    /// Two Debian 13 hosts that boot with wrong clocks.
+    Clock,
+    /// Debian 13 with its data on a second disk: a shutdown, and a boot without that disk.
+    Disk,
 }
 
 const BOOT: Step = ("boot", cluster::boot);
@@ -61,7 +68,9 @@ impl Scenario {
             Self::Selinux => &[&hosts::SELINUX],
             Self::Upgrade => &[&hosts::PLAIN, &hosts::PLAIN],
             Self::Arm64 => &[&hosts::ARM64],
-            Self::Lab => &[&hosts::LAPTOP],
+            Self::Lab | Self::Container => &[&hosts::LAPTOP],
+            Self::Clock => &[&hosts::SERVER, &hosts::SERVER],
+            Self::Disk => &[&hosts::SERVER],
         }
     }
 
@@ -163,6 +172,35 @@ impl Scenario {
                 ("reload and restart firewalld", lab::restart_firewalld),
                 ("stop and start the lab", lab::stop_and_start),
                 ("remove the lab", lab::down),
+            ],
+            Self::Container => &[
+                BOOT,
+                ("load the lab's image", lab_container::load),
+                ("start the container", lab_container::start),
+                ("push an image, and reach the example through the ingress", lab_container::start_example),
+                ("replace the container", lab_container::replace),
+            ],
+            Self::Clock => &[
+                BOOT,
+                INSTALL,
+                CREATE,
+                LOAD,
+                START,
+                ("boot the worker ten hours behind", clock::worker_behind),
+                ("boot the control plane ten hours ahead", clock::control_plane_ahead),
+                ("boot both hosts ten hours behind", clock::all_behind),
+                ("boot both hosts ten hours ahead", clock::all_ahead),
+            ],
+            Self::Disk => &[
+                BOOT,
+                INSTALL,
+                CREATE,
+                LOAD,
+                ("write to a volume", data_disk::write_volume),
+                ("move the data to a second disk", data_disk::move_data),
+                ("reboot", data_disk::reboot),
+                ("boot without the disk, and mount it late", data_disk::boot_without_disk),
+                RESET,
             ],
         }
     }

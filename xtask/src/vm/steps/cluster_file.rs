@@ -21,13 +21,7 @@ FILE";
 pub(in crate::vm) fn create(guests: &[Guest]) -> Result<()> {
     let control = &guests[0];
     control.run(WRITE_FILE)?;
-    let key = control.run(
-        "mkdir -p /root/.ssh; cd /root/.ssh; [ -e id_ed25519 ] || ssh-keygen -qt ed25519 -N '' -f id_ed25519
-         ssh-keyscan -T 120 -t ed25519 192.168.77.1{1,2} >known_hosts 2>/dev/null; cat id_ed25519.pub",
-    )?;
-    on_all(guests, |guest| {
-        guest.run(&format!("mkdir -p /root/.ssh; echo {key} >/root/.ssh/authorized_keys; sync")).map(drop)
-    })?;
+    authorize_ssh(guests)?;
     let apply = || control.run(&format!("wladm apply -f /root/site.yaml --yes {WAIT}"));
     println!("{}", apply()?);
     let again = apply()?;
@@ -36,6 +30,18 @@ pub(in crate::vm) fn create(guests: &[Guest]) -> Result<()> {
     guests[1]
         .run("dpkg-deb --fsys-tarfile /root/dist/*.deb | tar -xC / ./usr/share/windlass/example; sync")
         .map(drop)
+}
+
+/// Lets root on the first guest log in to all.
+pub(super) fn authorize_ssh(guests: &[Guest]) -> Result<()> {
+    let key = guests[0].run(&format!(
+        "mkdir -p /root/.ssh; cd /root/.ssh; [ -e id_ed25519 ] || ssh-keygen -qt ed25519 -N '' -f id_ed25519
+         ssh-keyscan -T 120 -t ed25519 192.168.77.1{{1..{}}} >known_hosts 2>/dev/null; cat id_ed25519.pub",
+        guests.len()
+    ))?;
+    on_all(guests, |guest| {
+        guest.run(&format!("mkdir -p /root/.ssh; echo {key} >/root/.ssh/authorized_keys; sync")).map(drop)
+    })
 }
 
 /// Pod traffic passes the module's device, as `wg` reports it.

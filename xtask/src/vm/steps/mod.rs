@@ -1,11 +1,14 @@
 //! What an administrator does on the hosts, and what must hold afterwards. The first guest is the control plane, and
 //! a second one a worker.
 
+pub(super) mod clock;
 pub(super) mod cluster;
 pub(super) mod cluster_file;
+pub(super) mod data_disk;
 pub(super) mod example;
 pub(super) mod host_software;
 pub(super) mod lab;
+pub(super) mod lab_container;
 pub(super) mod numa;
 pub(super) mod power;
 pub(super) mod recovery;
