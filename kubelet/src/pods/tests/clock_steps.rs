@@ -58,7 +58,7 @@ struct Simulation {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_runs_with_a_valid_token_once_the_clocks_are_right() {
-    for seed in 0..SEEDS {
+    for seed in 0..std::env::var("WINDLASS_SEEDS").map_or(SEEDS, |count| count.parse().unwrap()) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut simulation = Simulation::start().await;
 
