@@ -110,7 +110,13 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// The certificates in a PEM text, at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    found.ok().filter(|list| !list.is_empty()).ok_or(TlsError::Pem("certificate"))
+    let Ok(found) = found else {
+        // Skipping a damaged entry would silently drop a CA, or a link of a chain.
+        let index = CertificateDer::pem_slice_iter(pem).take_while(Result::is_ok).count();
+        let error = TlsError::Refused(unsupported::damaged_entry(index));
+        return Err(if index == 0 { TlsError::Pem("certificate") } else { error });
+    };
+    if found.is_empty() { Err(TlsError::Pem("certificate")) } else { Ok(found) }
 }
 
 /// The first private key in a PEM text, as PKCS #8.
@@ -158,9 +164,13 @@ pub fn pkcs8(key: PrivateKeyDer<'_>) -> PrivateKeyDer<'static> {
 }
 
 fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
+    root_store(&certificates(pem)?)
+}
+
+fn root_store(cas: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
     let mut store = RootCertStore::empty();
-    for certificate in certificates(pem)? {
-        store.add(certificate).map_err(TlsError::Refused)?;
+    for (index, ca) in cas.iter().enumerate() {
+        store.add(ca.clone()).map_err(|_| TlsError::Refused(unsupported::damaged_entry(index)))?;
     }
     Ok(store)
 }

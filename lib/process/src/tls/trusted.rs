@@ -33,11 +33,7 @@ pub fn trusting_client_config(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Re
     } else {
         certificates(ca)?
     };
-    let mut roots = RootCertStore::empty();
-    for certificate in &trusted {
-        roots.add(certificate.clone()).map_err(TlsError::Refused)?;
-    }
-    verifying_client_config(roots, trusted, identity)
+    verifying_client_config(super::root_store(&trusted)?, trusted, identity)
 }
 
 /// A client that accepts what `roots` have signed, and the `trusted` certificates themselves. `roots` is not empty.
@@ -153,6 +149,51 @@ mod tests {
         assert!(!accepts(own.der(), "other.ns.svc", UnixTime::now()));
         assert!(!accepts(other.der(), "hook.ns.svc", UnixTime::now()));
         assert!(!accepts(own.der(), "hook.ns.svc", UnixTime::since_unix_epoch(Duration::from_secs(1))));
+    }
+
+    #[test]
+    fn a_rejection_names_an_unsupported_extension() {
+        let ca_key = KeyPair::generate().unwrap();
+        let ca = CertificateParams::default().self_signed(&ca_key).unwrap();
+        let issuer = rcgen::Issuer::new(CertificateParams::default(), ca_key);
+        let roots = Arc::new(crate::tls::roots(ca.pem().as_bytes()).unwrap());
+        let chains = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().unwrap();
+        let verifier = Verifier { chains, trusted: Vec::new() };
+
+        let [mut as_ca, mut any_usage, mut critical] =
+            [(); 3].map(|()| CertificateParams::new(vec!["a".to_owned()]).unwrap());
+        as_ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        any_usage.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::Any);
+        critical
+            .custom_extensions
+            .push(rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 32], vec![0x30, 0]));
+        critical.custom_extensions[0].set_criticality(true);
+
+        for (params, expected) in
+            [(as_ca, "CA:TRUE"), (any_usage, "anyExtendedKeyUsage"), (critical, "a critical extension")]
+        {
+            let server = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+            let result = verifier.verify_server_cert(
+                server.der(),
+                &[],
+                &"a".try_into().unwrap(),
+                &[],
+                UnixTime::now(),
+            );
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_entry_of_a_bundle_is_named() {
+        for body in ["AAAA", "not base64!"] {
+            let damaged = format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+            let bundle = [testdata("p521.crt"), damaged.into_bytes()].concat();
+
+            let error = trusting_client_config(&bundle, None).unwrap_err().to_string();
+            assert!(error.starts_with("certificate 2 of"), "{error}");
+        }
     }
 
     #[test]

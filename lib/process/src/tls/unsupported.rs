@@ -45,7 +45,7 @@ pub(super) fn own_key(certificate: &[u8]) -> Error {
     };
     unsupported(format!(
         "the certificate's private key ({}) is unsupported or damaged; supported are RSA 2048, 3072 and 4096, \
-         ECDSA P-256 and P-384, and Ed25519",
+         ECDSA P-256 and P-384, and Ed25519, but not RSA with over two primes or an ECDSA key file without the public key",
         key_type(certificate.public_key())
     ))
 }
@@ -53,9 +53,11 @@ pub(super) fn own_key(certificate: &[u8]) -> Error {
 /// Replaces the `rejection` of a server's `certificate` if its cause is something unsupported.
 pub(super) fn explain_rejection(rejection: Error, certificate: &[u8]) -> Error {
     let Error::InvalidCertificate(cause) = &rejection else { return rejection };
-    let is_version_1 = || {
-        X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| parsed.version() == X509Version::V1)
-    };
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return rejection };
+    let allows_any_usage = parsed.extended_key_usage().ok().flatten().is_some_and(|usage| usage.value.any);
+
+    // rustls passes these on as errors of its own version of webpki.
+    let is = |name: &str| matches!(cause, CertificateError::Other(error) if error.to_string() == name);
 
     let what = match cause {
         CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
@@ -67,10 +69,22 @@ pub(super) fn explain_rejection(rejection: Error, certificate: &[u8]) -> Error {
         } => {
             format!("a CA's key of the type {}", algorithm(public_key_algorithm_id))
         }
-        CertificateError::Other(_) if is_version_1() => "X.509 version 1".to_owned(),
+        CertificateError::Other(_) if parsed.version() == X509Version::V1 => "X.509 version 1".to_owned(),
+        CertificateError::InvalidPurposeContext { .. } if allows_any_usage => {
+            "anyExtendedKeyUsage in place of serverAuth".to_owned()
+        }
+        _ if is("CaUsedAsEndEntity") => "CA:TRUE in a server's certificate".to_owned(),
+        _ if is("UnsupportedCriticalExtension") => {
+            "a critical extension in its chain, such as certificatePolicies,".to_owned()
+        }
         _ => return rejection,
     };
     unsupported(format!("cannot verify the server's certificate: {what} is unsupported"))
+}
+
+/// The error for an entry of a PEM text, which is counted from 0. Go skips such an entry.
+pub(super) fn damaged_entry(index: usize) -> Error {
+    unsupported(format!("certificate {} of the PEM text is damaged or unsupported: remove it", index + 1))
 }
 
 fn unsupported(message: String) -> Error {
