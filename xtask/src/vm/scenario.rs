@@ -199,6 +199,7 @@ impl Scenario {
                 ("write to a volume", data_disk::write_volume),
                 ("move the data to a second disk", data_disk::move_data),
                 ("reboot", data_disk::reboot),
+                ("unmount the disk, and mount it again", data_disk::remount),
                 ("boot without the disk, and mount it late", data_disk::boot_without_disk),
                 RESET,
             ],

@@ -34,6 +34,14 @@ pub struct ServiceHealth {
     pub restarts: u32,
 }
 
+/// The result of [`Supervisor::start_held_back`].
+#[derive(Debug, Default)]
+pub(crate) struct Units {
+    pub started: Vec<String>,
+    /// Those that needed no start.
+    pub running: Vec<String>,
+}
+
 impl Supervisor {
     /// Detects the supervisor of this host.
     pub(crate) fn detect() -> Result<Self> {
@@ -94,11 +102,12 @@ impl Supervisor {
         }
     }
 
-    /// Starts the services that a missing disk has held back, and returns their names. A lab's init keeps trying.
-    pub(crate) fn start_held_back(self) -> Result<Vec<String>> {
+    /// Starts the services that a missing disk has held back, or has stopped while they were `running`. A lab's init keeps
+    /// trying.
+    pub(crate) fn start_held_back(self, running: &[String]) -> Result<Units> {
         match self {
-            Self::Systemd => systemd::start_held_back(),
-            Self::Lab => Ok(Vec::new()),
+            Self::Systemd => systemd::start_held_back(running),
+            Self::Lab => Ok(Units::default()),
         }
     }
 

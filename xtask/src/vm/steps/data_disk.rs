@@ -48,7 +48,23 @@ pub(in crate::vm) fn reboot(guests: &[Guest]) -> Result<()> {
     ensure!(unmount.contains("Unmounted"), "the disk was not unmounted:\n{unmount}");
 
     expect_recovery(guests)?;
+    // The API server starts before containerd has made its directories.
+    guest.expect_none(
+        "containerd's sockets within reach of the API server",
+        "cd /proc/$(systemctl show --value --property=MainPID windlass-apiserver)/root
+         find run/containerd run/windlass/containerd -type s",
+    )?;
     cluster::expect_no_restarts(guests)
+}
+
+/// systemd stops the services with the mount, and the agent starts them when it is back.
+pub(in crate::vm) fn remount(guests: &[Guest]) -> Result<()> {
+    let guest = &guests[0];
+    guest.run(
+        "systemctl stop mnt-data.mount || umount --lazy /mnt/data; ! systemctl is-active windlass-store",
+    )?;
+    guest.run("sleep 30; mountpoint -q /mnt/data || mount /mnt/data")?;
+    expect_recovery(guests)
 }
 
 /// The services wait without restarts, `status` names the disk, and mounting it is enough.

@@ -12,6 +12,7 @@ use crate::node::Service;
 const CONFINED: [Component; 4] =
     [Component::Store, Component::Apiserver, Component::Scheduler, Component::ControllerManager];
 
+/// systemd hides only a path that exists when the service starts, and containerd's directories appear later in a boot.
 const COMMON: &str = "\
 NoNewPrivileges=yes
 ProtectSystem=strict
@@ -24,6 +25,7 @@ ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
 ProtectProc=invisible
+ExecStartPre=+/bin/mkdir -p -m 711 /run/containerd /run/windlass/containerd
 InaccessiblePaths=-/run/systemd/private -/run/dbus -/run/containerd -/run/windlass/containerd
 RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX
 RestrictNamespaces=yes

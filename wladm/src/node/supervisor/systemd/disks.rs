@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::{UNITS, confinement, installed, quoted_path, systemctl, unit};
 use crate::files::below;
+use crate::node::supervisor::Units;
 use crate::node::{Service, mounts};
 
 const REQUIREMENT: &str = "RequiresMountsFor=";
@@ -51,11 +52,11 @@ pub(super) fn start_command(installed: &[&str]) -> Option<String> {
 }
 
 /// Starts the services that a missing disk has held back, since `Restart=` repeats no start whose dependency or
-/// condition has failed. Returns their units.
-pub(in crate::node::supervisor) fn start_held_back() -> Result<Vec<String>> {
+/// condition has failed. Those that were `running` before a disk left count too: systemd stops them with its mount.
+pub(in crate::node::supervisor) fn start_held_back(running: &[String]) -> Result<Units> {
     let all = Vec::from_iter(installed().map(unit));
     if all.is_empty() {
-        return Ok(all);
+        return Ok(Units::default());
     }
 
     let mut show = vec![
@@ -65,24 +66,31 @@ pub(in crate::node::supervisor) fn start_held_back() -> Result<Vec<String>> {
     show.extend(all.iter().map(String::as_str));
     let shown = systemctl(&show)?;
 
-    let units = held_back(&shown);
-    if !units.is_empty() {
-        systemctl(&[&["start", "--no-block"], &units[..]].concat())?;
+    let units = held_back(&shown, running);
+    if !units.started.is_empty() {
+        let started = units.started.iter().map(String::as_str);
+        systemctl(&Vec::from_iter(["start", "--no-block"].into_iter().chain(started)))?;
     }
-    Ok(units.into_iter().map(str::to_owned).collect())
+    Ok(units)
 }
 
-/// The units in the output of `systemctl show` that have not run since the boot, or whose last start was skipped.
-/// One that an administrator has stopped or disabled is neither.
-fn held_back(shown: &str) -> Vec<&str> {
-    let units = shown.split("\n\n").filter_map(|paragraph| {
+/// Sorts the units in the output of `systemctl show`. One is held back if it has not run since the boot, if its last
+/// start was skipped, or if it is among those that were `running`. One that an administrator has stopped or disabled is not.
+fn held_back(shown: &str, running: &[String]) -> Units {
+    let mut units = Units::default();
+    for paragraph in shown.split("\n\n") {
+        let Some(id) = paragraph.lines().find_map(|line| line.strip_prefix("Id=")) else { continue };
         let has = |property: &str| paragraph.lines().any(|line| line == property);
         let is_idle = has("ActiveState=inactive") && has("UnitFileState=enabled") && has("Job=");
         let was_skipped = has("InactiveExitTimestampMonotonic=0") || has("ConditionResult=no");
 
-        paragraph.lines().find_map(|line| line.strip_prefix("Id=")).filter(|_| is_idle && was_skipped)
-    });
-    units.collect()
+        if !is_idle {
+            units.running.extend((!has("ActiveState=inactive")).then(|| id.to_owned()));
+        } else if was_skipped || running.iter().any(|unit| unit == id) {
+            units.started.push(id.to_owned());
+        }
+    }
+    units
 }
 
 #[cfg(test)]
@@ -131,7 +139,12 @@ mod tests {
                  ConditionResult={condition}\n"
             )
         });
-        assert_eq!(held_back(&shown.join("\n")), ["never-started", "skipped-at-a-restart"]);
+        let units = held_back(&shown.join("\n"), &[]);
+        assert_eq!(units.started, ["never-started", "skipped-at-a-restart"]);
+        assert_eq!(units.running, ["running"]);
+
+        let after_return = held_back(&shown.join("\n"), &["stopped", "disabled"].map(str::to_owned));
+        assert_eq!(after_return.started, ["never-started", "skipped-at-a-restart", "stopped"]);
 
         let on_worker = start_command(&["containerd", "agent", "kubelet"]);
         assert_eq!(on_worker.as_deref(), Some("systemctl start windlass-containerd windlass-kubelet"));
