@@ -258,7 +258,7 @@ impl ImageManager {
     ) -> CriResult<Image> {
         let limit = self.attempts.lock().timeouts.get(key).copied().unwrap_or(PULL_TIMEOUTS.initial);
         if let Ok(result) = timeout(limit, pull).await {
-            return result;
+            return result.inspect(|_| _ = self.attempts.lock().timeouts.remove(key));
         }
 
         let next = PULL_TIMEOUTS.next(limit);
@@ -460,6 +460,7 @@ mod tests {
                 let start_time = Instant::now();
                 let is_done = pull(&images, &events).await.is_ok();
                 assert_eq!((start_time.elapsed().as_secs() / 3600, is_done), expected);
+                assert_eq!(images.attempts.lock().timeouts.is_empty(), is_done);
             }
 
             images.forget("");

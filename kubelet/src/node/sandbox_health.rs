@@ -34,6 +34,8 @@ pub(crate) enum Verdict {
     Passed(String),
     /// Says why no sandbox was tried.
     Skipped(String),
+    /// The last error of pods that keep failing, perhaps through their own fault or since the pod network is full.
+    Inconclusive(String),
     Failed(String),
 }
 
@@ -49,7 +51,13 @@ struct State {
     suspected: Option<Instant>,
     is_requested: bool,
     trial: Option<Trial>,
+    /// The failures of plain pods. They decide where no trial may run.
     streak: Option<Streak>,
+    /// The failures of all pods.
+    wider_streak: Option<Streak>,
+    /// The most pods that were seen on another's pod network, whose size is unknown.
+    most_addresses: usize,
+    may_be_full: bool,
 }
 
 #[derive(Debug)]
@@ -60,7 +68,7 @@ struct Trial {
     failing_since: Option<Instant>,
 }
 
-/// The failures of plain pods since the last sandbox was created. They decide where no trial may run.
+/// Failures of pods since the last sandbox was created.
 #[derive(Debug)]
 struct Streak {
     first_uid: String,
@@ -78,6 +86,7 @@ impl SandboxHealth {
             state.created = Some(Instant::now());
             state.suspected = None;
             state.streak = None;
+            state.wider_streak = None;
         });
     }
 
@@ -88,19 +97,23 @@ impl SandboxHealth {
 
     /// Records the failure of a sandbox that asked for nothing of its own.
     pub(crate) fn plain_pod_failed(&self, uid: &str, error: &str) {
-        let now = Instant::now();
-        let error = truncated(error.to_owned(), MAX_MESSAGE_BYTES);
+        self.pod_failed(uid, error);
+        self.0.send_modify(|state| state.streak = Some(Streak::extend(state.streak.take(), uid, error)));
+    }
 
+    /// Records the failure of a sandbox, which its pod may have caused.
+    pub(crate) fn pod_failed(&self, uid: &str, error: &str) {
         self.0.send_modify(|state| {
-            state.streak = Some(match state.streak.take().filter(|streak| now - streak.last <= EXPIRY) {
-                Some(streak) => {
-                    let has_other_pod = streak.has_other_pod || streak.first_uid != uid;
-                    Streak { has_other_pod, last: now, error, ..streak }
-                }
-                None => {
-                    Streak { first_uid: uid.to_owned(), has_other_pod: false, since: now, last: now, error }
-                }
-            });
+            state.wider_streak = Some(Streak::extend(state.wider_streak.take(), uid, error))
+        });
+    }
+
+    /// Records how many pods have an address from another's network plugin. It is not full with none, or with fewer
+    /// than before.
+    pub(crate) fn record_addresses(&self, in_use: usize) {
+        self.0.send_modify(|state| {
+            state.may_be_full = in_use > 0 && in_use >= state.most_addresses;
+            state.most_addresses = state.most_addresses.max(in_use);
         });
     }
 
@@ -191,10 +204,15 @@ impl State {
 
         let trial = self.trial.as_ref()?;
         let has_just_passed = matches!(trial.verdict, Verdict::Passed(_)) && is_fresh(trial.ended);
-        (has_just_passed || trial.ended >= asked).then(|| match self.error_of_pods() {
-            Some(error) if matches!(trial.verdict, Verdict::Skipped(_)) => Verdict::Failed(error),
+        (has_just_passed || trial.ended >= asked).then(|| match trial.verdict {
+            Verdict::Skipped(_) => self.verdict_of_pods().unwrap_or_else(|| trial.verdict.clone()),
             _ => trial.verdict.clone(),
         })
+    }
+
+    fn verdict_of_pods(&self) -> Option<Verdict> {
+        let inconclusive = || self.wider_streak.as_ref()?.lasting_error().map(Verdict::Inconclusive);
+        self.error_of_pods().map(Verdict::Failed).or_else(inconclusive)
     }
 
     fn is_trial_failing(&self) -> bool {
@@ -202,8 +220,27 @@ impl State {
     }
 
     fn error_of_pods(&self) -> Option<String> {
-        let streak = self.streak.as_ref().filter(|streak| streak.last.elapsed() <= EXPIRY)?;
-        (streak.has_other_pod && streak.last - streak.since >= MIN_DURATION).then(|| streak.error.clone())
+        self.streak.as_ref().filter(|_| !self.may_be_full)?.lasting_error()
+    }
+}
+
+impl Streak {
+    fn extend(streak: Option<Self>, uid: &str, error: &str) -> Self {
+        let now = Instant::now();
+        let error = truncated(error.to_owned(), MAX_MESSAGE_BYTES);
+
+        match streak.filter(|streak| now - streak.last <= EXPIRY) {
+            Some(streak) => {
+                let has_other_pod = streak.has_other_pod || streak.first_uid != uid;
+                Self { has_other_pod, last: now, error, ..streak }
+            }
+            None => Self { first_uid: uid.to_owned(), has_other_pod: false, since: now, last: now, error },
+        }
+    }
+
+    fn lasting_error(&self) -> Option<String> {
+        let is_lasting = self.last.elapsed() <= EXPIRY && self.last - self.since >= MIN_DURATION;
+        (is_lasting && self.has_other_pod).then(|| self.error.clone())
     }
 }
 

@@ -162,7 +162,8 @@ pub(super) async fn create(
         Err(error) if is_plain(shared, pod, request) => {
             shared.node.sandboxes.plain_pod_failed(pod.uid(), &error.message);
         }
-        _ => {}
+        Err(error) => shared.node.sandboxes.pod_failed(pod.uid(), &error.message),
+        Ok(_) => {}
     }
     Ok(made?.pod_sandbox_id)
 }

@@ -1,9 +1,12 @@
 //! Takes a pod that exists nowhere else along a real pod's path: its directories, its cgroup and its sandbox.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use client::Object;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
@@ -12,7 +15,7 @@ use tracing::warn;
 
 use super::{PodWorkers, Shared, sandbox};
 use crate::cri::message::{
-    ListPodSandboxRequest, PodSandboxFilter, RemovePodSandboxRequest, RunPodSandboxRequest,
+    ListPodSandboxRequest, PodSandboxFilter, PodSandboxState, RemovePodSandboxRequest, RunPodSandboxRequest,
     StopPodSandboxRequest,
 };
 use crate::cri::{ignore_not_found, labels, logs};
@@ -59,6 +62,8 @@ async fn attempt(pods: &PodWorkers) -> Result<Verdict> {
         let created = create_directories(shared, &pod(false)).await;
         let removed = remove_directories(shared).await;
         created.and(removed)?;
+
+        shared.node.sandboxes.record_addresses(addresses_in_use(pods).await?);
         return Ok(Verdict::Skipped("the network plugin or the runtime is not the built-in one".to_owned()));
     };
 
@@ -74,6 +79,17 @@ async fn attempt(pods: &PodWorkers) -> Result<Verdict> {
     let network =
         if is_full { "the host's network, since the pod network is full" } else { "the pod network" };
     Ok(Verdict::Passed(format!("a sandbox was created and removed on {network}")))
+}
+
+/// How many pods have a ready sandbox on the pod network.
+async fn addresses_in_use(pods: &PodWorkers) -> Result<usize> {
+    let listed = pods.shared().runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await;
+    let sandboxes = listed.context("cannot list sandboxes")?.items;
+    let ready = sandboxes.into_iter().filter(|sandbox| sandbox.state == PodSandboxState::SandboxReady as i32);
+    let ready: HashSet<_> = ready.filter_map(|sandbox| Some(sandbox.metadata?.uid)).collect();
+
+    let has_address = |pod: &Arc<Pod>| ready.contains(pod.uid()) && !spec::on_host_network(spec::of(pod));
+    Ok(pods.unfinished().into_iter().flatten().filter(has_address).count())
 }
 
 /// What keeps pods off the node, and has a Node condition of its own.

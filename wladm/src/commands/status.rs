@@ -130,8 +130,7 @@ async fn try_cluster(
     );
 
     differences.extend(found.into_iter().chain(clocks));
-    model::sandboxes::update(differences, &sandboxes);
-    sandboxes
+    model::sandboxes::update(differences, &sandboxes)
 }
 
 /// Names each field, since the observed state has the configuration with its passwords.

@@ -32,6 +32,7 @@ async fn check(pods: &PodWorkers) -> String {
     match pods.shared().node.sandboxes.check().await {
         Verdict::Passed(message) => format!("passed: {message}"),
         Verdict::Skipped(message) => format!("skipped: {message}"),
+        Verdict::Inconclusive(message) => format!("inconclusive: {message}"),
         Verdict::Failed(message) => format!("failed: {message}"),
     }
 }
@@ -104,7 +105,7 @@ async fn a_directory_that_takes_no_pod_fails_with_any_network() {
 
 #[tokio::test(start_paused = true)]
 async fn broken_pods_never_fail_the_node() {
-    for (may_try, expected) in [(true, "passed"), (false, "skipped")] {
+    for (may_try, expected) in [(true, "passed"), (false, "inconclusive")] {
         let (node, pods) = start(may_try).await;
         node.runtime.fail("sysctls", true);
         run_pod(&pods, "a", sysctl()).await;
@@ -135,6 +136,25 @@ async fn a_broken_runtime_is_found_by_a_trial_or_else_by_plain_pods() {
         assert_eq!(pods.shared().node.sandboxes.persistent_error().as_deref(), Some(expected));
         assert_eq!(check(&pods).await, format!("failed: {expected}"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn anothers_network_may_be_full_until_a_pod_has_left_it() {
+    let (node, pods) = start(false).await;
+    run_pod(&pods, "a", json!({})).await;
+    run_pod(&pods, "b", json!({})).await;
+
+    node.runtime.fail("sandbox", true);
+    run_pod(&pods, "c", json!({})).await;
+    run_pod(&pods, "d", json!({})).await;
+    pass(200).await;
+    assert_eq!(pods.shared().node.sandboxes.persistent_error(), None);
+    assert_eq!(check(&pods).await, "inconclusive: no shim");
+
+    let pod_sandbox_id = node.runtime.list_pod_sandbox(Default::default()).await.unwrap().items.remove(0).id;
+    node.runtime.stop_pod_sandbox(crate::cri::message::StopPodSandboxRequest { pod_sandbox_id }).await.unwrap();
+    pass(60).await;
+    assert_eq!(check(&pods).await, "failed: no shim");
 }
 
 #[tokio::test(start_paused = true)]

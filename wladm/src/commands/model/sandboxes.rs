@@ -38,15 +38,16 @@ const MAX_BODY_BYTES: usize = 8 << 10;
 /// A kubelet's response.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "result", content = "message")]
-enum Verdict {
+pub(crate) enum Verdict {
     Passed(String),
     Skipped(String),
+    Inconclusive(String),
     Failed(String),
 }
 
-/// The outcome on each Ready node that has one. An unreachable kubelet is a fault of its own, and one of another
+/// The verdict of each Ready node that has one. An unreachable kubelet is a fault of its own, and one of another
 /// release has no such check.
-pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, Outcome> {
+pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, Verdict> {
     let client = host.connect().await.ok().filter(|_| host.machine.control_plane);
     let ask = async |name: &str| {
         let body = match &client {
@@ -62,23 +63,37 @@ pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, O
             sleep(SETTLE_TIME).await;
             verdict = ask(name).await.unwrap_or(verdict);
         }
-        Some((name.clone(), outcome(name, &verdict)))
+        Some((name.clone(), verdict))
     };
 
     let nodes = view.nodes.iter().filter(|(_, node)| node.is_ready && node.report.is_some());
-    let outcomes =
+    let verdicts =
         stream::iter(nodes.map(|(name, _)| name)).map(check).buffer_unordered(MAX_CONCURRENT_NODES);
-    outcomes.filter_map(ready).take_until(sleep(TOTAL_TIMEOUT)).collect().await
+    verdicts.filter_map(ready).take_until(sleep(TOTAL_TIMEOUT)).collect().await
 }
 
-/// Replaces what the Nodes' conditions say, which lags behind, by the `outcomes`.
-pub(crate) fn update(differences: &mut Vec<Difference>, outcomes: &BTreeMap<String, Outcome>) {
-    let is_checked = |found: &Difference| found.host.as_ref().is_some_and(|name| outcomes.contains_key(name));
+/// Replaces what the Nodes' conditions say, which lags behind, by the `verdicts`. Returns each node's outcome.
+pub(crate) fn update(
+    differences: &mut Vec<Difference>,
+    verdicts: &BTreeMap<String, Verdict>,
+) -> BTreeMap<String, Outcome> {
+    let is_checked = |found: &Difference| found.host.as_ref().is_some_and(|name| verdicts.contains_key(name));
     differences.retain(|found| found.failure.reason != REASON || !is_checked(found));
 
-    for (name, outcome) in outcomes {
-        differences.extend(outcome.failure().map(|failure| Difference::from(failure.clone()).on(name)));
+    for (name, verdict) in verdicts {
+        let found = match verdict {
+            Verdict::Failed(error) => Difference::from(failure(name, &excerpt(error))),
+            Verdict::Inconclusive(error) => Difference::drift(
+                "PodsGetNoSandbox",
+                format!("several pods get no sandbox on {name} ({})", excerpt(error)),
+                "if the pods are right and the pod network is not full, check the network plugin and the runtime there",
+            ),
+            Verdict::Passed(_) | Verdict::Skipped(_) => continue,
+        };
+        differences.push(found.on(name));
     }
+
+    verdicts.iter().map(|(name, verdict)| (name.clone(), outcome(name, verdict))).collect()
 }
 
 /// The failure of the node `name`, with its kubelet's `error`.
@@ -93,6 +108,7 @@ fn outcome(name: &str, verdict: &Verdict) -> Outcome {
     match verdict {
         Verdict::Passed(detail) => Outcome::Passed(excerpt(detail)),
         Verdict::Skipped(why) => Outcome::Skipped(excerpt(why)),
+        Verdict::Inconclusive(_) => Outcome::Skipped("only the failures of pods were observed".to_owned()),
         Verdict::Failed(error) => Outcome::Failed(failure(name, &excerpt(error))),
     }
 }
@@ -129,19 +145,21 @@ mod tests {
         let responses = [
             ("healed", r#"{"result": "Passed", "message": ""}"#),
             ("broken", r#"{"result": "Failed", "message": "cannot write to /var/lib/kubelet/pods"}"#),
+            ("full", r#"{"result": "Inconclusive", "message": "no address"}"#),
         ];
-        let outcomes = responses
-            .map(|(name, body)| (name.to_owned(), outcome(name, &serde_json::from_str(body).unwrap())));
+        let verdicts = responses.map(|(name, body)| (name.to_owned(), serde_json::from_str(body).unwrap()));
         let mut differences = Vec::from(
             ["healed", "broken", "older"].map(|name| Difference::from(failure(name, "stale")).on(name)),
         );
 
-        update(&mut differences, &outcomes.into());
+        update(&mut differences, &verdicts.into());
+        assert_eq!(differences[2].severity, super::super::difference::Severity::Drift);
         assert_eq!(
             Vec::from_iter(differences.iter().map(|found| found.failure.cause.as_str())),
             [
                 "older cannot start pods (stale)",
-                "broken cannot start pods (cannot write to /var/lib/kubelet/pods)"
+                "broken cannot start pods (cannot write to /var/lib/kubelet/pods)",
+                "several pods get no sandbox on full (no address)"
             ]
         );
     }
