@@ -152,7 +152,10 @@ async fn anothers_network_may_be_full_until_a_pod_has_left_it() {
     assert_eq!(check(&pods).await, "inconclusive: no shim");
 
     let pod_sandbox_id = node.runtime.list_pod_sandbox(Default::default()).await.unwrap().items.remove(0).id;
-    node.runtime.stop_pod_sandbox(crate::cri::message::StopPodSandboxRequest { pod_sandbox_id }).await.unwrap();
+    node.runtime
+        .stop_pod_sandbox(crate::cri::message::StopPodSandboxRequest { pod_sandbox_id })
+        .await
+        .unwrap();
     pass(60).await;
     assert_eq!(check(&pods).await, "failed: no shim");
 }
