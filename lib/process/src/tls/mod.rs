@@ -113,8 +113,9 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError
     let Ok(found) = found else {
         // Skipping a damaged entry would silently drop a CA, or a link of a chain.
         let index = CertificateDer::pem_slice_iter(pem).take_while(Result::is_ok).count();
+        let is_bundle = String::from_utf8_lossy(pem).matches("-----BEGIN CERTIFICATE-----").count() > 1;
         let error = TlsError::Refused(unsupported::damaged_entry(index));
-        return Err(if index == 0 { TlsError::Pem("certificate") } else { error });
+        return Err(if index > 0 || is_bundle { error } else { TlsError::Pem("certificate") });
     };
     if found.is_empty() { Err(TlsError::Pem("certificate")) } else { Ok(found) }
 }

@@ -189,10 +189,13 @@ mod tests {
     fn a_damaged_entry_of_a_bundle_is_named() {
         for body in ["AAAA", "not base64!"] {
             let damaged = format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-            let bundle = [testdata("p521.crt"), damaged.into_bytes()].concat();
+            let mut entries = [testdata("p521.crt"), damaged.into_bytes()];
 
-            let error = trusting_client_config(&bundle, None).unwrap_err().to_string();
-            assert!(error.starts_with("certificate 2 of"), "{error}");
+            for expected in ["certificate 2 of", "certificate 1 of"] {
+                let error = trusting_client_config(&entries.concat(), None).unwrap_err().to_string();
+                assert!(error.starts_with(expected), "{error}");
+                entries.reverse();
+            }
         }
     }
 
