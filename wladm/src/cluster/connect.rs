@@ -56,7 +56,7 @@ pub(crate) async fn time(servers: &[SocketAddr], ca: &str, limit: Duration) -> R
 }
 
 /// The `Date` of a response.
-pub(super) fn date(headers: &http::HeaderMap) -> Result<Timestamp> {
+pub(crate) fn date(headers: &http::HeaderMap) -> Result<Timestamp> {
     let date = headers.get(http::header::DATE).and_then(|date| date.to_str().ok());
     Ok(jiff::fmt::rfc2822::parse(date.context("its response has no Date")?)?.timestamp())
 }

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Difference;
 use super::observed::ClusterView;
+use crate::cluster::connect;
 use crate::cluster::discovery::MAX_CLOCK_SKEW;
 use crate::machine::{API_PORT, Machine};
 use crate::node::host::Host;
@@ -94,8 +95,7 @@ async fn witness_clock(host: &Host, witness: &Machine) -> Option<Clock> {
 }
 
 fn offset_of_date(headers: &http::HeaderMap) -> Option<SignedDuration> {
-    let date = headers.get(http::header::DATE)?.to_str().ok()?;
-    Some(Timestamp::now().duration_until(jiff::fmt::rfc2822::parse(date).ok()?.timestamp()))
+    Some(Timestamp::now().duration_until(connect::date(headers).ok()?))
 }
 
 /// The clocks that differ from the one with which most others agree. Of equals, that is a control plane's, and the last.
