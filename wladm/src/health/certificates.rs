@@ -1,4 +1,4 @@
-//! The certificates on a host's disk: how they are read, and when they are a fault.
+//! The certificates on a host's disk: how they are read, and when they fail the health check.
 
 use anyhow::Result;
 use jiff::{SignedDuration, Timestamp};
@@ -77,8 +77,8 @@ pub(crate) fn of_host(host: &Host, now: Timestamp) -> Vec<HostCertificate> {
 }
 
 impl HostCertificate {
-    /// A leaf that is missing is none: an earlier release or configuration needs fewer, and a service that lacks one is
-    /// a fault of its own.
+    /// A missing leaf is no failure: an earlier release or configuration needs fewer, and a service that lacks one
+    /// fails its own check.
     pub(crate) fn failure(&self) -> Option<Failure> {
         let problem = self.problem.as_ref()?;
         if self.not_after.is_some() {

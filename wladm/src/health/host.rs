@@ -1,4 +1,4 @@
-//! The faults of this host's disks, address, certificates and services. Its agent reports them, so that a control
+//! The failures of this host's disks, address, certificates and services. Its agent reports them, so that a control
 //! plane sees them too.
 
 use anyhow::Result;

@@ -45,7 +45,7 @@ pub(crate) enum Verdict {
     Failed(String),
 }
 
-/// The verdict of each Ready node that has one. An unreachable kubelet is a fault of its own, and one of another
+/// The verdict of each Ready node that has one. An unreachable kubelet is reported separately, and one of another
 /// release has no such check.
 pub(crate) async fn check(host: &Host, view: &ClusterView) -> BTreeMap<String, Verdict> {
     let client = host.connect().await.ok().filter(|_| host.machine.control_plane);
