@@ -6,6 +6,7 @@
 extern crate self as process;
 
 mod backups;
+mod node;
 #[path = "../../../../lib/process/src/remove.rs"]
 mod remove;
 mod transfer;
