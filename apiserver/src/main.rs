@@ -91,6 +91,7 @@ fn main() -> anyhow::Result<()> {
 async fn run() -> anyhow::Result<()> {
     let matches = Settings::command().get_matches();
     let settings = Settings::from_arg_matches(&matches)?;
+    settings.features.check()?;
     settings.features.apply();
     api::validation::set_hpa_scale_to_zero(process::features::Feature::HPAScaleToZero.is_enabled());
     process::zpages::init("apiserver", &["/statusz", "/version"], &Settings::command(), &matches);

@@ -93,6 +93,8 @@ enum Verb {
 }
 
 fn main() -> ExitCode {
+    // Like kubectl, wlctl knows the kinds and fields of the latest release, whichever the cluster serves.
+    api::Release::LATEST.serve();
     let (root, words) = (Arguments::command(), std::env::args_os().collect::<Vec<_>>());
     let scan = Scan::new(&root, &words);
     let (arguments, recorder) = match parse(&root, &scan, &words) {

@@ -70,6 +70,7 @@ impl ControllerManager {
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> anyhow::Result<Self> {
         let matches = Flags::command().get_matches_from(args);
         let flags = Flags::from_arg_matches(&matches)?;
+        flags.features.check()?;
         flags.features.apply();
         process::zpages::init("kube-controller-manager", &[], &Flags::command(), &matches);
         flags.check()?;

@@ -67,6 +67,10 @@ async fn run() -> anyhow::Result<()> {
     process::logging::init(&settings.log);
     process::quarantine_stalls();
     settings.features.apply();
+    // The gates may come from a file that is shared with upstream's components.
+    if let Err(error) = settings.features.check() {
+        tracing::warn!("{error}");
+    }
     let trace = |config| telemetry::init(config, "kubelet", ("host.name", settings.node_name()));
     let _tracing = settings.tracing.config().map(trace).transpose()?;
     let drain = Drain::new();

@@ -22,6 +22,10 @@ async fn run() -> anyhow::Result<()> {
     let (flags, mut reserved, host, warnings) = Flags::load_all(std::env::args_os())?;
     logging::init(&flags.log);
     host.features.apply();
+    // The gates may come from a file that is shared with upstream's components.
+    if let Err(error) = host.features.check() {
+        tracing::warn!("{error}");
+    }
     let standby = host.dns_standby.then(dns::Standby::wait).transpose();
     let standby = standby.context("--dns-standby is only for the proxy's own child")?;
     process::quarantine_stalls();

@@ -78,6 +78,7 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
     let flags = flags();
     let mut args = Args::from_arg_matches(&flags)?;
     logging::init(&args.log);
+    args.features.check()?;
     args.features.apply();
     process::zpages::init("kube-scheduler", &[], &Args::command(), &flags);
     process::quarantine_stalls();

@@ -9,7 +9,6 @@ mod command;
 mod conda;
 mod cycles;
 mod debian;
-mod descriptions;
 mod dist;
 mod ecosystem;
 mod extremes;
@@ -79,7 +78,7 @@ enum Task {
     },
     /// Regenerate the Rust code of the .proto files.
     Proto,
-    /// Update the table of built-in types from k8s-openapi.
+    /// Update the table of built-in types from k8s-openapi and upstream's Go types.
     Types(types::TypesArgs),
     /// Build the release artifacts: a .deb, an .rpm and a tarball for amd64 and arm64. Needs dpkg-dev, rpm, qemu-user and micromamba.
     Dist(dist::DistArgs),

@@ -21,8 +21,9 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-annotations", &[]),
     ("windlass-input", &[]),
     ("windlass-netlink", &[]),
-    ("windlass-api", &["windlass-unwind"]),
-    ("windlass-process", &["windlass-unwind"]),
+    ("windlass-release", &[]),
+    ("windlass-api", &["windlass-release", "windlass-unwind"]),
+    ("windlass-process", &["windlass-release", "windlass-unwind"]),
     ("windlass-telemetry", &[]),
     ("windlass-deps", &[]),
     ("windlass-defaults", &[]),
@@ -102,7 +103,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &["windlass-api", "windlass-client", "windlass-cloud", "windlass-deploy", "windlass-process"],
     ),
     ("wladm", &["windlass-deploy", "windlass-lab", "windlass-process"]),
-    ("xtask", &[]),
+    ("xtask", &["windlass-release"]),
 ];
 
 /// Prints every violation, and fails if there is one.

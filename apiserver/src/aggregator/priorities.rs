@@ -23,4 +23,5 @@ pub(crate) const BUILTIN_PRIORITIES: &[(&str, &str, i32, i32)] = &[
     ("discovery.k8s.io", "v1", 16200, 15),
     ("resource.k8s.io", "v1", 16200, 21),
     ("flowcontrol.apiserver.k8s.io", "v1", 16100, 21),
+    ("storagemigration.k8s.io", "v1", 15800, 15),
 ];

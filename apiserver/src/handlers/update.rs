@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use api::unknown::UnknownFields;
 use api::{apply, defaults, validation};
 use bytes::Bytes;
 use serde_json::Value;
@@ -103,7 +104,8 @@ async fn attempt(
         return Ok(Attempt::Done(create_on_update(handlers, request, change).await?, true));
     };
     offload::charge(current.size()).await;
-    let old = versions::serve_value(&handlers.scheme, resource, &current).await?;
+    let mut old = versions::serve_value(&handlers.scheme, resource, &current).await?;
+    let unknown = UnknownFields::take(&resource.schema, &mut old);
     // The finalizers of a terminating object must be removable.
     if let Some(version) = unlisted::version(&handlers.scheme, resource, &current)
         && old["metadata"]["deletionTimestamp"].is_null()
@@ -146,25 +148,26 @@ async fn attempt(
     meta::dedup_owners(request, &mut new, true);
     check_versions(&handlers.store, request, &mut new, &old)?;
     let transaction = handlers.registry.begin(request, &mut new, Some(&old)).await?;
-    let result = check_and_put(handlers, request, new, old, &current).await;
+    let result = check_and_put(handlers, request, new, old, unknown, &current).await;
     transaction
         .finish(result.as_ref().map(|tried| matches!(tried, Attempt::Done(..)) && !request.options.dry_run))
         .await;
     result
 }
 
-/// Validates and stores `new`. `replaced` is the `current` object as a reader gets it.
+/// Validates and stores `new`. `replaced` is the `current` object as a reader gets it, without its `unknown` fields.
 async fn check_and_put(
     handlers: &Handlers,
     request: &Request,
     mut new: Value,
     replaced: Value,
+    unknown: Option<UnknownFields>,
     current: &Arc<Object>,
 ) -> Result<Attempt, Error> {
     let old = &replaced;
     let (resource, subresource) = (&request.resource, request.subresource.as_str());
     meta::keep_system_fields(&mut new, old);
-    defaults::drop_disabled(&resource.schema, &mut new);
+    defaults::drop_unused_disabled(&resource.schema, &mut new, old);
     if resource.strategy.has_generation && subresource != "status" {
         meta::update_generation(resource, &mut new, old);
     }
@@ -197,6 +200,9 @@ async fn check_and_put(
     let should_delete_during_update = deletion::should_delete_during_update(resource, &new, old);
     let stored = handlers.scheme.stored(resource);
     let looks_same = meta::is_same(&new, old);
+    if let Some(unknown) = unknown {
+        unknown.restore(&resource.schema, &mut new, old);
+    }
     let object = versions::store(&handlers.scheme, resource, new).await?;
     // Writing a custom resource back unchanged is how it gets into a new storage version or schema.
     let is_recoded =

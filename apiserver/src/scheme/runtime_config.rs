@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use api::Resource;
+use api::{Gate, Resource};
 
 use super::version_rank;
 
@@ -21,6 +21,7 @@ pub(crate) fn enabled(entries: &[String]) -> anyhow::Result<Vec<Arc<Resource>>> 
         let version = resource.api_version();
         let keys: [&str; 4] = [&format!("{version}/{}", resource.plural), &version, "api/ga", "api/all"];
         keys.iter().find_map(|key| values.get(*key)) != Some(&false)
+            && api::resource::gate(resource).is_none_or(Gate::is_enabled)
     };
     ensure!(
         api::builtin().iter().all(|resource| !resource.group.is_empty() || is_enabled(&resource)),

@@ -1,6 +1,7 @@
 //! `wlctl version`.
 
 use anyhow::{Result, ensure};
+use api::Release;
 use api::jsonpath::plain;
 use clap::Args;
 use serde_json::json;
@@ -21,10 +22,10 @@ pub(crate) struct VersionArgs {
 impl VersionArgs {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         ensure!(["", "json", "yaml"].contains(&self.output.as_str()), "--output must be 'yaml' or 'json'");
-        let [major, minor] = process::version();
-        let client = json!({"major": major, "minor": minor, "gitVersion": process::VERSION, "platform": process::PLATFORM});
+        let [major, minor] = Release::LATEST.numbers();
+        let client = json!({"major": major, "minor": minor, "gitVersion": Release::LATEST.git_version(), "platform": process::PLATFORM});
         let mut versions = json!({"clientVersion": client});
-        let mut text = format!("Client Version: {}\n", process::VERSION);
+        let mut text = format!("Client Version: {}\n", Release::LATEST.git_version());
         if let Some(version) = crate::manifests::kustomize::version() {
             text += &format!("Kustomize Version: {version}\n");
             versions["kustomizeVersion"] = version.into();

@@ -94,7 +94,7 @@ impl Session {
         let version = self.document("/version", "application/json").await;
         let version =
             version.map_err(|error| anyhow::anyhow!("couldn't read version from server: {error:#}"))?;
-        let (server, client) = (&version["gitVersion"], process::VERSION);
+        let (server, client) = (&version["gitVersion"], api::Release::LATEST.git_version());
         anyhow::ensure!(
             server == client,
             "server version ({server}) differs from client version ({client:?})"

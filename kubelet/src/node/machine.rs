@@ -116,7 +116,7 @@ pub(crate) fn info(runtime: &str, runtime_version: &str) -> NodeSystemInfo {
         container_runtime_version: format!("{runtime}://{runtime_version}"),
         kernel_version: kernel.unwrap_or_default(),
         kube_proxy_version: String::new(),
-        kubelet_version: process::VERSION.to_owned(),
+        kubelet_version: api::Release::served().git_version().to_owned(),
         operating_system: "linux".to_owned(),
         os_image: name.to_owned(),
         system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },

@@ -34,6 +34,7 @@ pub mod schedule;
 pub mod schema;
 pub mod selector;
 pub mod time;
+pub mod unknown;
 pub mod validation;
 pub mod volume;
 pub mod yaml;
@@ -48,6 +49,7 @@ mod descriptor;
 mod formats;
 mod go_format;
 mod qos;
+mod releases;
 
 use serde_json::Value;
 
@@ -55,6 +57,7 @@ pub use cause::Cause;
 pub use descriptor::Resource;
 pub use field::FieldError;
 pub use formats::percent_encode;
+pub use release::{Gate, Release};
 pub use resource::builtin;
 pub use schema::Schema;
 

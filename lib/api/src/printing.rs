@@ -9,7 +9,7 @@ pub use crate::columns::{Cell, Column, has_marks, write_aged};
 /// The columns of a kind, or of its `Scale`.
 fn table_columns(resource: &Resource, of_scale: bool) -> &[Column] {
     match &resource.columns[..] {
-        _ if of_scale => columns::for_kind("Scale"),
+        _ if of_scale => columns::for_kind(release::Release::served(), "Scale"),
         [] => columns::default_columns(),
         defined => defined,
     }

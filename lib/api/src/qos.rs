@@ -1,7 +1,9 @@
 //! A pod's QoS class (upstream's `ComputePodQOS`), which orders evictions and OOM kills.
 
+use release::Gate;
 use serde_json::Value;
 
+use crate::json::JsonExt;
 use crate::quantity::Quantity;
 
 const COUNTED: [&str; 2] = ["cpu", "memory"];
@@ -9,8 +11,13 @@ const COUNTED: [&str; 2] = ["cpu", "memory"];
 /// `Guaranteed` if every container has limits of CPU and memory that equal its requests, `BestEffort`
 /// if none asks for any, else `Burstable`. What the pod itself declares counts instead (KEP-2837).
 pub(crate) fn class(spec: &Value) -> &'static str {
-    let resources: Vec<_> = if spec["resources"].is_object() {
-        vec![&spec["resources"]]
+    let own = &spec["resources"];
+    let has_own = match Gate::PodLevelResourcesFixKubeletQOSClass.is_enabled() {
+        true => ["requests", "limits"].iter().any(|side| own[side].members().next().is_some()),
+        false => own.is_object(),
+    };
+    let resources: Vec<_> = if has_own {
+        vec![own]
     } else {
         let lists = ["initContainers", "containers"];
         lists

@@ -12,17 +12,17 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use clap::Args;
 use prometheus::{Encoder, IntGaugeVec, TextEncoder, register_int_gauge_vec};
+use release::Release;
 
 use crate::server::{Peer, Server};
 use crate::{Drain, Health};
 
-/// The Kubernetes version that all daemons implement.
-pub const VERSION: &str = "v1.36.2";
+/// The Kubernetes version that a daemon serves without `--emulated-version`.
+pub const VERSION: &str = Release::DEFAULT.git_version();
 
-/// The major and minor number of [`VERSION`].
+/// The major and minor number of the release that this process serves.
 pub fn version() -> [&'static str; 2] {
-    let mut parts = VERSION.trim_start_matches('v').split('.');
-    [(); 2].map(|()| parts.next().unwrap_or_default())
+    Release::served().numbers()
 }
 
 /// The platform of this binary, in Go's `GOOS/GOARCH` form.
@@ -126,7 +126,7 @@ pub fn slis(health: &Health) -> Response {
 /// All metrics of this process, in Prometheus' text format.
 pub fn metrics() -> Response {
     let [major, minor] = version();
-    BUILD.with_label_values(&[VERSION, major, minor, PLATFORM]).set(1);
+    BUILD.with_label_values(&[Release::served().git_version(), major, minor, PLATFORM]).set(1);
     let encoder = TextEncoder::new();
     let mut text = Vec::new();
     let media = format!("{}; charset=utf-8; escaping=underscores", encoder.format_type());

@@ -12,8 +12,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::features::Feature;
-use crate::ops;
+use crate::features::{Feature, Release};
 
 const GROUP: &str = "config.k8s.io";
 /// The version of Windlass, which stands where upstream names its compiler.
@@ -139,8 +138,8 @@ impl Component {
             Page::Flagz => json!({"flags": self.flags}),
             Page::Statusz => json!({
                 "startTime": format!("{:.0}", self.start_time), "uptimeSeconds": self.started.elapsed().as_secs(),
-                "goVersion": GO_VERSION, "binaryVersion": &ops::VERSION[1..],
-                "emulationVersion": ops::version().join("."), "paths": self.listed_paths(),
+                "goVersion": GO_VERSION, "binaryVersion": &Release::served().git_version()[1..],
+                "emulationVersion": Release::served().name(), "paths": self.listed_paths(),
             }),
         }
     }
@@ -153,8 +152,8 @@ impl Component {
                 format!("Started: {}", self.start_time.strftime("%a %b %e %H:%M:%S UTC %Y")),
                 format!("Up: {} hr {:02} min {:02} sec", up / 3600, up / 60 % 60, up % 60),
                 format!("Go version: {GO_VERSION}"),
-                format!("Binary version: {}", &ops::VERSION[1..]),
-                format!("Emulation version: {}", ops::version().join(".")),
+                format!("Binary version: {}", &Release::served().git_version()[1..]),
+                format!("Emulation version: {}", Release::served().name()),
                 format!("Paths: {}", self.listed_paths().join(" ")),
             ],
         };

@@ -176,10 +176,11 @@ fn aggregated(scheme: &Scheme, core: bool) -> Response {
 
 fn version() -> Value {
     let [major, minor] = process::version();
+    let previous = minor.parse::<u32>().expect("a minor version is a number") - 1;
     json!({
         "major": major, "minor": minor, "emulationMajor": major, "emulationMinor": minor,
-        "minCompatibilityMajor": "1", "minCompatibilityMinor": "35",
-        "gitVersion": process::VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
+        "minCompatibilityMajor": major, "minCompatibilityMinor": previous.to_string(),
+        "gitVersion": api::Release::served().git_version(), "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": concat!("windlass-", env!("CARGO_PKG_VERSION")), "compiler": "rustc",
         "platform": process::PLATFORM,
     })

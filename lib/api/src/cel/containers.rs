@@ -63,13 +63,16 @@ impl<'a> List<'a> {
         if self.len() != other.len() {
             return false;
         }
-        let Some(indices) = self.by_identity() else {
+        let Some(mut indices) = self.by_identity() else {
             return self.iter().zip(other.iter()).all(|(one, other)| one.equals(&other));
         };
+        // From 1.37, an item matches once, so that a list with a duplicate equals no set.
+        let matches_once = release::Release::V1_37.is_reached();
         other.iter().all(|item| {
-            indices
-                .get(&self.identity(&item))
-                .is_some_and(|at| self.get(*at).is_some_and(|it| it.equals(&item)))
+            let identity = self.identity(&item);
+            let index =
+                if matches_once { indices.remove(&identity) } else { indices.get(&identity).copied() };
+            index.is_some_and(|at| self.get(at).is_some_and(|it| it.equals(&item)))
         })
     }
 

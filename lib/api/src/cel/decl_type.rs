@@ -158,7 +158,12 @@ impl Declared {
             let text = || Self::simple("string", MAX_REQUEST_BYTES - 2, 2);
             fields.insert("apiVersion".to_owned(), text());
             fields.insert("kind".to_owned(), text());
-            let names = ["name", "generateName"].map(|field| (field.to_owned(), text()));
+            let name_of = |(field, max): (&str, u64)| {
+                let declared = schema["properties"]["metadata"]["properties"][field]["maxLength"].as_u64();
+                let capped = || Self::string(&Json::Null, Some(declared.unwrap_or(max).min(max)));
+                (field.to_owned(), if release::Release::V1_37.is_reached() { capped() } else { text() })
+            };
+            let names = [("name", 253), ("generateName", 252)].map(name_of);
             fields.insert(
                 "metadata".to_owned(),
                 Self::from_fields(format!("{name}.metadata"), names.into(), 2),

@@ -2,12 +2,15 @@
 //!
 //! A line is an overload: name, types of the arguments, type of the result, and what it costs if that is
 //! not one. A leading dot marks functions that are called on their first argument. `A` and `B` stand for any
-//! type; `NUMBER`, `COMPARABLE` and `SUMMABLE` for each of some types in turn.
+//! type; `NUMBER`, `COMPARABLE` and `SUMMABLE` for each of some types in turn. A last word `since=RELEASE` names the
+//! first release that has the overload.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+
+use release::Release;
 
 use super::types::{Open, Type};
+use crate::releases::{PerRelease, is_in};
 
 static TEXT: &str = include_str!("functions.txt");
 
@@ -24,15 +27,15 @@ pub(super) struct Overload {
 
 /// Looks up a function's overloads by name.
 pub(super) fn find(name: &str) -> Option<(&'static str, &'static [Overload])> {
-    static ALL: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
+    static ALL: PerRelease<HashMap<&'static str, Vec<Overload>>> = PerRelease::new(|release| {
         let mut all: HashMap<_, Vec<_>> = HashMap::new();
-        for line in TEXT.lines() {
-            let (name, overloads) = parse_line(line);
+        for line in TEXT.lines().filter(|line| is_in(release, line)) {
+            let (name, overloads) = parse_line(line.split(" since=").next().unwrap_or(line));
             all.entry(name).or_default().extend(overloads);
         }
         all
     });
-    ALL.get_key_value(name).map(|(name, overloads)| (*name, overloads.as_slice()))
+    ALL.get(Release::served()).get_key_value(name).map(|(name, overloads)| (*name, overloads.as_slice()))
 }
 
 fn parse_line(line: &'static str) -> (&'static str, Vec<Overload>) {

@@ -104,7 +104,8 @@ impl Meter {
             }
             ("type" | "dyn" | "hasValue" | "value" | "or" | "orValue" | "first" | "last", _) => Ok(()),
             ("_[_]" | "_[?_]", [_, key]) | ("@in", [key, Map(_)]) => self.visit(key).map(drop),
-            ("@in", [item, list @ List(_)]) | ("indexOf" | "lastIndexOf", [list @ List(_), item]) => {
+            ("@in", [item, list @ List(_)])
+            | ("includes" | "indexOf" | "lastIndexOf", [list @ List(_), item]) => {
                 self.visit(list)?;
                 let is_deep = matches!(item, List(_) | Map(_) | Value::Optional(_));
                 if is_deep { self.times(item, list.size()) } else { Ok(()) }

@@ -1,13 +1,14 @@
 //! The columns of built-in kinds, read from `columns.txt`.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
 
+use release::Release;
 use serde_json::Value;
 
 use super::age::Clock;
 use super::{Cell, Column, cells};
 use crate::descriptions;
+use crate::releases::{PerRelease, is_in};
 
 /// The source of a built-in column's cells: a function of the value at a path.
 #[derive(Clone, Copy, Debug)]
@@ -23,59 +24,64 @@ const TABLE: &str = include_str!("columns.txt");
 const NAME: &str = "meta.v1.ObjectMeta.name";
 const CREATED: &str = "meta.v1.ObjectMeta.creationTimestamp";
 
-static DESCRIPTIONS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
+static DESCRIPTIONS: PerRelease<HashMap<&str, String>> = PerRelease::new(|release| {
     let fields = TABLE.lines().filter_map(|line| line.split(" | ").nth(2));
-    descriptions::for_fields(fields.chain([NAME, CREATED]))
+    descriptions::for_fields(release, fields.chain([NAME, CREATED]))
 });
 
-static BUILTIN: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
+static BUILTIN: PerRelease<HashMap<&str, Vec<Column>>> = PerRelease::new(|release| {
     let mut kinds: HashMap<&str, Vec<Column>> = HashMap::new();
-    let mut kind = "";
+    let mut heading = "";
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let kind = heading.split(' ').next().unwrap_or_default();
         match line.strip_prefix("  ") {
-            None => kind = line,
-            Some(line) => kinds.entry(kind).or_default().push(parse_column(line)),
+            None => heading = line,
+            Some(line) if is_in(release, heading) => {
+                kinds.entry(kind).or_default().push(parse_column(release, line))
+            }
+            Some(_) => {}
         }
     }
     kinds
 });
 
-static DEFAULT: LazyLock<[Column; 2]> = LazyLock::new(|| {
-    let created = parse_source("value(metadata.creationTimestamp)");
-    [name_column(), Column { kind: "date".into(), ..new_column("Created At", created, CREATED) }]
+static DEFAULT: PerRelease<[Column; 2]> = PerRelease::new(|release| {
+    let created =
+        new_column(release, "Created At", parse_source("value(metadata.creationTimestamp)"), CREATED);
+    [name_column(release), Column { kind: "date".into(), ..created }]
 });
 
 /// The columns of a built-in kind.
-pub(crate) fn for_kind(kind: &str) -> &'static [Column] {
-    BUILTIN.get(kind).map(Vec::as_slice).unwrap_or_default()
+pub(crate) fn for_kind(release: Release, kind: &str) -> &'static [Column] {
+    BUILTIN.get(release).get(kind).map(Vec::as_slice).unwrap_or_default()
 }
 
 /// The default columns, for kinds that define none.
 pub(crate) fn default_columns() -> &'static [Column] {
-    &*DEFAULT
+    DEFAULT.get(Release::served())
 }
 
-pub(super) fn name_column() -> Column {
-    Column { format: "name".into(), ..new_column("Name", parse_source("text(metadata.name)"), NAME) }
+pub(super) fn name_column(release: Release) -> Column {
+    Column { format: "name".into(), ..new_column(release, "Name", parse_source("text(metadata.name)"), NAME) }
 }
 
-fn description(field: &str) -> &'static str {
-    DESCRIPTIONS.get(field).map_or("", String::as_str)
+fn description(release: Release, field: &str) -> &'static str {
+    DESCRIPTIONS.get(release).get(field).map_or("", String::as_str)
 }
 
-fn new_column(name: &'static str, source: Source, field: &'static str) -> Column {
+fn new_column(release: Release, name: &'static str, source: Source, field: &'static str) -> Column {
     Column {
         name: name.into(),
         kind: "string".into(),
         format: "".into(),
-        description: description(field).into(),
+        description: description(release, field).into(),
         priority: 0,
         cell: Cell::Computed(source),
     }
 }
 
 /// Parses a line of `columns.txt`: `+Heading:type | function(path) or text | group.version.Type.field`.
-fn parse_column(line: &'static str) -> Column {
+fn parse_column(release: Release, line: &'static str) -> Column {
     let mut parts = line.splitn(3, " | ");
     let heading = parts.next().unwrap_or_default();
     let source = parts.next().map(parse_source);
@@ -84,17 +90,17 @@ fn parse_column(line: &'static str) -> Column {
     let (heading, kind) = heading.split_once(':').unwrap_or((heading, "string"));
     let age = || parse_source("age(metadata.creationTimestamp) or <unknown>");
     let mut column = match heading {
-        "Name" => name_column(),
-        "Age" => new_column("Age", age(), CREATED),
+        "Name" => name_column(release),
+        "Age" => new_column(release, "Age", age(), CREATED),
         // Upstream gives the age of an IPAddress, but no column for it.
-        "-Age" => new_column("", age(), ""),
-        _ => new_column(heading, age(), ""),
+        "-Age" => new_column(release, "", age(), ""),
+        _ => new_column(release, heading, age(), ""),
     };
     if let Some(source) = source {
         column.cell = Cell::Computed(source);
     }
     if !field.is_empty() {
-        column.description = description(field).into();
+        column.description = description(release, field).into();
     }
     match kind {
         "name" => column.format = "name".into(),
@@ -134,20 +140,21 @@ mod tests {
 
     #[test]
     fn every_column_has_the_description_of_its_field() {
-        for (kind, columns) in &*BUILTIN {
+        for (kind, columns) in Release::ALL.iter().flat_map(|release| BUILTIN.get(*release)) {
             for column in columns {
                 assert_eq!(column.name.is_empty(), column.description.is_empty(), "{kind}: {}", column.name);
             }
         }
-        let node = for_kind("Pod").iter().find(|column| column.name == "Node").unwrap();
+        let node = for_kind(Release::LATEST, "Pod").iter().find(|column| column.name == "Node").unwrap();
         assert!(node.description.starts_with("NodeName indicates"), "{}", node.description);
     }
 
     #[test]
     fn every_source_is_a_function() {
         let unknown = cells::lookup("");
-        for (kind, columns) in &*BUILTIN {
-            let is_known = *kind == "Scale" || crate::builtin().iter().any(|known| known.kind == *kind);
+        for (kind, columns) in Release::ALL.iter().flat_map(|release| BUILTIN.get(*release)) {
+            let is_known = *kind == "Scale"
+                || crate::resource::builtin_in(Release::LATEST).iter().any(|known| known.kind == *kind);
             assert!(is_known, "no kind {kind}");
             for column in columns {
                 let Cell::Computed(source) = &column.cell else { continue };

@@ -38,6 +38,28 @@ pub(super) fn lookup(name: &str) -> Option<Function> {
         "groups" => |subjects, _| subjects_of(subjects, "Group").into(),
         "service_accounts" => |subjects, _| subjects_of(subjects, "ServiceAccount").into(),
         "request_status" => |status, _| csr_status(status).into(),
+        "true_condition" => |conditions, _| {
+            let last = conditions.items().iter().rfind(|condition| condition["status"] == "True");
+            last.map(|condition| field(condition, "type")).into()
+        },
+        "established" => |conditions, _| is_true(conditions, "Established").into(),
+        "served_versions" => |versions, _| {
+            let label = |version: &Value| {
+                format!(
+                    "{}{}",
+                    field(version, "name"),
+                    if version["storage"] == true { "(storage)" } else { "" }
+                )
+            };
+            let mut labels: Vec<_> =
+                versions.items().iter().filter(|version| version["served"] == true).map(label).collect();
+            labels.sort();
+            labels.join(",").into()
+        },
+        "group_resource" => |resource, _| match field(resource, "group") {
+            "" => field(resource, "resource").into(),
+            group => format!("{}.{group}", field(resource, "resource")).into(),
+        },
         "controller" => |owners, _| match owners.items().iter().find(|owner| owner["controller"] == true) {
             None => Value::Null,
             Some(owner) => {

@@ -72,7 +72,7 @@ impl Column {
 
     /// The `Name` column, with which every table starts.
     pub fn named() -> Self {
-        builtin::name_column()
+        builtin::name_column(release::Release::served())
     }
 
     /// The `Age` column of a CRD that defines no printer columns.

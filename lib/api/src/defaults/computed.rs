@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::PodSpec;
 use regex::Regex;
+use release::Gate;
 use serde_json::{Value, json};
 
 use crate::json::JsonExt;
@@ -161,7 +162,8 @@ fn default_pod(pod: &mut Value) {
             requests_from_limits(container);
         }
     }
-    if spec["resources"].is_object() {
+    // With the gate, the strategy does this after admission, which may add containers.
+    if !Gate::PodLevelResourcesFixDefaulting.is_enabled() {
         default_pod_resources(spec);
     }
     if spec["enableServiceLinks"].is_null() {
@@ -193,22 +195,26 @@ fn default_host_ports(spec: &mut Value) {
 }
 
 /// Defaults pod-level resources from the containers' totals (KEP-2837).
-fn default_pod_resources(spec: &mut Value) {
+pub(crate) fn default_pod_resources(spec: &mut Value) {
+    if is_empty(&spec["resources"]["limits"]) && is_empty(&spec["resources"]["requests"]) {
+        return;
+    }
+
     let mut containers = spec.clone();
     containers["resources"] = Value::Null;
     containers["overhead"] = Value::Null;
     let Ok(typed) = crate::codec::from_value::<PodSpec>(&containers) else { return };
     let is_huge = |name: &str| name.starts_with("hugepages-");
     let resources = &mut spec["resources"];
-    if !is_empty(&resources["limits"]) || !is_empty(&resources["requests"]) {
-        for (name, amount) in pod::total(&typed, Side::Limits) {
-            let is_unset = resources["requests"][&name].is_null() && resources["limits"][&name].is_null();
-            if is_huge(&name) && is_unset {
-                resources["limits"][&name] = Value::from(amount.to_string());
-            }
+    for (name, amount) in pod::total(&typed, Side::Limits) {
+        let is_unset = resources["requests"][&name].is_null() && resources["limits"][&name].is_null();
+        if is_huge(&name) && is_unset {
+            resources["limits"][&name] = Value::from(amount.to_string());
         }
     }
-    if is_empty(&resources["limits"]) {
+
+    let is_fixed = Gate::PodLevelResourcesFixDefaulting.is_enabled();
+    if is_empty(&resources["limits"]) && !is_fixed {
         return;
     }
     let mut requests = BTreeMap::new();
@@ -225,6 +231,29 @@ fn default_pod_resources(spec: &mut Value) {
     for (name, amount) in requests {
         if resources["requests"][&name].is_null() {
             resources["requests"][&name] = amount;
+        }
+    }
+
+    if is_fixed {
+        default_pod_limits(resources, &typed);
+    }
+}
+
+/// Limits the pod in each resource that it requests, if all of its containers have a limit.
+fn default_pod_limits(resources: &mut Value, containers: &PodSpec) {
+    for (name, total) in pod::total(containers, Side::Limits) {
+        let mut all = containers.containers.iter().chain(containers.init_containers.iter().flatten());
+        let are_limited = all.all(|container| {
+            let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+            limits.is_some_and(|limits| limits.contains_key(&name))
+        });
+        let request = &resources["requests"][&name];
+        if let Some(requested) = request.as_str().and_then(|text| Quantity::parse(text).ok())
+            && are_limited
+            && resources["limits"][&name].is_null()
+        {
+            resources["limits"][&name] =
+                if requested > total { request.clone() } else { total.to_string().into() };
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::schema::Struct;
 use crate::{Resource, Schema};
 use plan::Pass;
 
+pub(crate) use computed::default_pod_resources;
 pub use custom::drop_nulls;
 
 /// Fills in the defaults of a kind, as upstream does when it decodes a request. Idempotent.
@@ -28,7 +29,7 @@ pub fn apply_to(schema: &Schema, object: &mut Value) {
     if let Some(source) = &schema.source {
         custom::prune_and_default(object, source);
     } else if let Some(plan) = plan::for_type(&schema.root) {
-        size::within_limit(object, |object| plan.walk(object, Pass::Fill));
+        size::within_limit(object, |object| plan.walk(object, &mut Pass::Fill));
     }
 }
 
@@ -42,13 +43,49 @@ pub fn apply_after_merge(schema: &Schema, object: &mut Value) {
 
 /// Whether a field belongs to a disabled feature gate.
 pub(crate) fn is_disabled(holder: &Struct, field: &str) -> bool {
-    table::entry(holder.package, holder.name).is_some_and(|entry| entry.disabled.contains(&field))
+    table::entry(holder.package, holder.name).is_some_and(|entry| entry.is_disabled(field))
 }
 
-/// Drops the fields of disabled feature gates (upstream's `dropDisabledFields`). Their writer still owns them.
+/// Drops the fields of disabled feature gates from a new object (upstream's `dropDisabledFields`). Their writer still
+/// owns them.
 pub fn drop_disabled(schema: &Schema, object: &mut Value) {
-    if let Some(plan) = plan::for_type(&schema.root) {
-        // An oversized part has no defaults, so it must stay oversized for validation to reject it.
-        size::within_limit(object, |object| plan.walk(object, Pass::Drop));
+    drop_unused_disabled(schema, object, &Value::Null);
+}
+
+/// Like [`drop_disabled`], for an update: a field stays if `old` uses it anywhere, as after its gate was turned off.
+pub fn drop_unused_disabled(schema: &Schema, object: &mut Value, old: &Value) {
+    let Some(plan) = plan::for_type(&schema.root) else { return };
+    // An oversized part has no defaults, so it must stay oversized for validation to reject it.
+    size::within_limit(object, |object| {
+        let mut unused = Vec::new();
+        plan.walk(object, &mut Pass::Find(&mut unused));
+        if unused.is_empty() {
+            return;
+        }
+
+        let mut in_use = Vec::new();
+        plan.walk(&mut old.clone(), &mut Pass::Find(&mut in_use));
+        unused.retain(|field| !field.is_among(&in_use));
+        plan.walk(object, &mut Pass::Drop(&unused));
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_disabled_field_stays_only_if_it_was_in_use() {
+        let schema = crate::schema::named("core.v1", "PodSpec").unwrap();
+        let spec = |sources: Value| json!({"volumes": [{"name": "v", "projected": {"sources": sources}}]});
+        let bundle = json!({"clusterTrustBundle": {"name": "roots", "path": "ca.pem"}});
+        let mut new = spec(json!([{"podCertificate": {"keyPath": "key"}}, bundle]));
+
+        drop_unused_disabled(&schema, &mut new, &spec(json!([bundle])));
+        assert_eq!(new, spec(json!([{}, bundle])));
+        drop_disabled(&schema, &mut new);
+        assert_eq!(new, spec(json!([{}, {}])));
     }
 }

@@ -7,16 +7,17 @@ use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use serde_json::Value;
 
 use super::computed::{self, Compute};
-use super::table::{self, Constant};
+use super::table::{self, Constant, Entry, Gated};
 use crate::schema::{Field, Shape, Struct, StructRef, Type};
 
 /// What a walk over an object does.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Pass {
+pub(super) enum Pass<'a> {
     /// Fills in defaults.
     Fill,
-    /// Drops the fields of disabled feature gates.
-    Drop,
+    /// Collects the fields of disabled feature gates that are set.
+    Find(&'a mut Vec<&'static Gated>),
+    /// Drops these fields.
+    Drop(&'a [&'static Gated]),
 }
 
 /// The defaulting plan of one struct.
@@ -24,7 +25,7 @@ pub(super) struct Plan {
     compute: Option<Compute>,
     /// Each constant, with the zero value that counts as absent if the Go field is not a pointer.
     constants: Vec<(&'static Constant, Option<Value>)>,
-    disabled: &'static [&'static str],
+    entry: Option<&'static Entry>,
     members: Vec<(String, Step)>,
 }
 
@@ -64,16 +65,13 @@ fn build_plan(fields: &Struct, plans: &mut Plans) -> Option<Arc<Plan>> {
     };
     let entry = table::entry(fields.package, fields.name);
     let constants = entry.into_iter().flat_map(|entry| &entry.constants).filter_map(with_zero).collect();
-    let disabled = entry.map_or(&[][..], |entry| &entry.disabled);
     let members = fields
         .fields
         .iter()
         .filter_map(|field| Some((field.name.to_string(), build_step(&field.kind, plans)?)));
     let members = members.collect();
-    let plan =
-        Plan { compute: computed::for_type(fields.package, fields.name), constants, disabled, members };
-    let is_empty =
-        plan.compute.is_none() && plan.constants.is_empty() && disabled.is_empty() && plan.members.is_empty();
+    let plan = Plan { compute: computed::for_type(fields.package, fields.name), constants, entry, members };
+    let is_empty = plan.compute.is_none() && entry.is_none() && plan.members.is_empty();
     let plan = (!is_empty).then(|| Arc::new(plan));
     plans.insert(address(fields), plan.clone());
     plan
@@ -102,13 +100,25 @@ fn build_step(kind: &Type, plans: &mut Plans) -> Option<Step> {
 
 impl Plan {
     /// Runs a pass over a value, recursively.
-    pub(super) fn walk(&self, value: &mut Value, pass: Pass) {
+    pub(super) fn walk(&self, value: &mut Value, pass: &mut Pass<'_>) {
         if !value.is_object() {
             return;
         }
+        let gated = self.entry.into_iter().flat_map(|entry| &entry.gated);
         match pass {
             Pass::Fill => self.fill(value),
-            Pass::Drop => self.disabled.iter().for_each(|path| drop_field(value, path)),
+            Pass::Find(found) => {
+                for field in
+                    gated.filter(|gated| !lookup(value, gated.field).is_null() && gated.is_disabled())
+                {
+                    if !field.is_among(found) {
+                        found.push(field);
+                    }
+                }
+            }
+            Pass::Drop(fields) => {
+                gated.filter(|gated| gated.is_among(fields)).for_each(|gated| drop_field(value, gated.field));
+            }
         }
         for (name, step) in &self.members {
             if let Some(member) = value.get_mut(name) {
@@ -125,14 +135,21 @@ impl Plan {
             if !constant.condition.as_ref().is_none_or(|(field, expected)| value[field] == *expected) {
                 continue;
             }
-            let path = constant.field.split('.');
             // Indexing mutably allocates a key, even one that is present.
-            let current = path.clone().fold(&*value, |value, name| &value[name]);
-            if current.is_null() || zero.as_ref() == Some(current) {
-                *path.fold(&mut *value, |value, name| &mut value[name]) = constant.value.clone();
+            let current = lookup(value, constant.field);
+            if (current.is_null() || zero.as_ref() == Some(current))
+                && !self.entry.is_some_and(|entry| entry.is_disabled(constant.field))
+            {
+                *constant.field.split('.').fold(&mut *value, |value, name| &mut value[name]) =
+                    constant.value.clone();
             }
         }
     }
+}
+
+/// The value at a dotted path; null if it is absent.
+fn lookup<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(value, |value, name| &value[name])
 }
 
 /// Drops a field. For `a.b`, also drops `a` if it becomes empty.
@@ -152,7 +169,7 @@ fn drop_field(value: &mut Value, path: &str) {
 }
 
 impl Step {
-    fn walk(&self, value: &mut Value, pass: Pass) {
+    fn walk(&self, value: &mut Value, pass: &mut Pass<'_>) {
         match (self, value) {
             (Self::Struct(plan), value) => plan.walk(value, pass),
             (Self::Each(step), Value::Array(items)) => {
@@ -161,7 +178,7 @@ impl Step {
             (Self::Each(step), Value::Object(items)) => {
                 items.values_mut().for_each(|item| step.walk(item, pass));
             }
-            (Self::ResourceList, amounts) if pass == Pass::Fill => computed::round_up(amounts),
+            (Self::ResourceList, amounts) if matches!(pass, Pass::Fill) => computed::round_up(amounts),
             _ => {}
         }
     }

@@ -14,6 +14,7 @@ pub use binary::{MEDIA_TYPE, v2_binary};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use release::Release;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -56,7 +57,7 @@ pub fn v3(resources: &[Arc<Resource>], path: &str) -> Option<Vec<u8>> {
     let (paths, schemas) = build_document(&served, &roots, SpecVersion::V3)?;
     let document = json!({
         "openapi": "3.0.0",
-        "info": {"title": "Kubernetes", "version": "1.36"},
+        "info": {"title": "Kubernetes", "version": Release::served().name()},
         "paths": paths,
         "components": {"schemas": schemas, "securitySchemes": {"BearerToken": security()}},
         "security": [{"BearerToken": []}],
@@ -71,7 +72,7 @@ pub fn v2(resources: &[Arc<Resource>]) -> Vec<u8> {
             .unwrap_or_default();
     let document = json!({
         "swagger": "2.0",
-        "info": {"title": "Kubernetes", "version": "1.36"},
+        "info": {"title": "Kubernetes", "version": Release::served().name()},
         "paths": paths,
         "definitions": definitions,
         "securityDefinitions": {"BearerToken": security()},
@@ -93,6 +94,7 @@ fn group_version_path(resource: &Resource) -> String {
 fn hash(resources: &[&Arc<Resource>]) -> String {
     let mut hash = Sha256::new();
     hash.update(FORMAT);
+    hash.update(Release::served().name());
     for resource in resources {
         hash.update(format!("{}{:?}{:?}", resource.kind, resource.verbs, resource.subresources));
         if let Some(source) = &resource.schema.source {

@@ -1,22 +1,36 @@
 //! The builder behind the table of built-in kinds.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
+use release::{Gate, Release};
 use serde_json::Value;
 
 use super::kinds::GROUPS;
 use super::{Resource, Strategy, Subresource, Validate};
-use crate::{Schema, columns, schema};
+use crate::releases::{PerRelease, is_in};
+use crate::{columns, schema};
 
-/// All built-in kinds of v1.36 that are on by default, in the order of discovery.
+/// All built-in kinds that the served release has on by default, in the order of discovery.
 pub fn builtin() -> &'static [Arc<Resource>] {
-    static ALL: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
-        GROUPS
-            .iter()
-            .flat_map(|group| group.kinds.iter().map(|kind| Arc::new(kind.resource(group))))
-            .collect()
+    builtin_in(Release::served())
+}
+
+/// All built-in kinds that `release` has on by default, in the order of discovery.
+pub fn builtin_in(release: Release) -> &'static [Arc<Resource>] {
+    static ALL: PerRelease<Vec<Arc<Resource>>> = PerRelease::new(|release| {
+        let present = rows().filter(|(_, kind)| kind.gate.is_none_or(|gate| gate.since() <= release));
+        present.map(|(group, kind)| Arc::new(kind.resource(group, release))).collect()
     });
-    &ALL
+    ALL.get(release)
+}
+
+/// The feature gate that a built-in resource needs.
+pub fn gate(resource: &Resource) -> Option<Gate> {
+    rows().find(|(group, kind)| group.name == resource.group && kind.plural == resource.plural)?.1.gate
+}
+
+fn rows() -> impl Iterator<Item = (&'static Group, &'static Kind)> {
+    GROUPS.iter().flat_map(|group| group.kinds.iter().map(move |kind| (group, kind)))
 }
 
 pub(super) struct Group {
@@ -35,6 +49,9 @@ pub(super) struct Kind {
     subresources: &'static [SubresourceRow],
     selectable_fields: &'static [&'static str],
     strategy: Strategy,
+    gate: Option<Gate>,
+    /// The gate that gives the kind a generation.
+    counted: Option<Gate>,
 }
 
 #[derive(PartialEq)]
@@ -53,7 +70,9 @@ pub(super) const STATUS: SubresourceRow = ("status", "", READ_WRITE);
 pub(super) const SCALE: SubresourceRow = ("scale", "autoscaling/v1/Scale", READ_WRITE);
 
 impl Kind {
-    fn resource(&'static self, group: &Group) -> Resource {
+    fn resource(&'static self, group: &Group, release: Release) -> Resource {
+        let schema = schema::builtin_in(release, group.name, group.version, self.kind);
+        let selectable = self.selectable_fields.iter().filter(|field| is_in(release, field));
         let part = |part: &SubresourceRow| Subresource {
             name: part.0.to_owned(),
             takes: match part.1.split('/').collect::<Vec<_>>()[..] {
@@ -73,10 +92,16 @@ impl Kind {
             namespaced: self.scope == Scope::Namespaced,
             verbs: words(self.verbs),
             subresources: self.subresources.iter().map(part).collect(),
-            schema: schema(group, self.kind),
-            columns: columns::for_kind(self.kind).into(),
-            selectable_fields: self.selectable_fields.iter().map(|&path| path.to_owned()).collect(),
-            strategy: &self.strategy,
+            schema: schema.expect("every built-in kind has a schema"),
+            columns: columns::for_kind(release, self.kind).into(),
+            selectable_fields: selectable
+                .filter_map(|field| field.split(' ').next())
+                .map(str::to_owned)
+                .collect(),
+            strategy: match self.counted.is_some_and(|gate| gate.since() <= release && gate.is_enabled()) {
+                true => Box::leak(Box::new(Strategy { has_generation: true, ..self.strategy })),
+                false => &self.strategy,
+            },
         }
     }
 
@@ -94,6 +119,11 @@ impl Kind {
         self
     }
 
+    /// Like [`Self::generation`], if the gate is on.
+    pub(super) const fn generation_with(self, gate: Gate) -> Self {
+        Self { counted: Some(gate), ..self }
+    }
+
     /// An update may create the object.
     pub(super) const fn upsert(mut self) -> Self {
         self.strategy.creates_on_update = true;
@@ -106,7 +136,12 @@ impl Kind {
         self
     }
 
-    /// Sets the fields that field selectors may use.
+    /// The kind exists from the gate's release, and is served while the gate is on.
+    pub(super) const fn gate(self, gate: Gate) -> Self {
+        Self { gate: Some(gate), ..self }
+    }
+
+    /// Sets the fields that field selectors may use. A path may be followed by `since=RELEASE`.
     pub(super) const fn select(self, selectable_fields: &'static [&'static str]) -> Self {
         Self { selectable_fields, ..self }
     }
@@ -159,13 +194,11 @@ pub(super) const fn kind(kind: &'static str, plural: &'static str, scope: Scope)
         subresources: &[],
         selectable_fields: &[],
         strategy: Strategy::PLAIN,
+        gate: None,
+        counted: None,
     }
 }
 
 fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
-}
-
-fn schema(group: &Group, kind: &str) -> Arc<Schema> {
-    schema::builtin(group.name, group.version, kind).expect("every built-in kind has a schema")
 }

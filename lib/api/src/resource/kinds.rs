@@ -1,12 +1,15 @@
-//! The built-in kinds of v1.36, one line each, in the order of discovery.
+//! The built-in kinds, one line each, in the order of discovery.
+
+use release::Gate;
 
 use super::builtin::Scope::{Cluster, Namespaced};
 use super::builtin::{CONNECT, Group, READ_WRITE, SCALE, STATUS, SubresourceRow, group, kind};
 use super::prepare;
 use crate::validation::{
-    admission_policies, authorization, autoscaling, certificates, classes, config, custom, devices,
-    endpoints, events, flow_control, jobs, networking, nodes, persistent_volumes, pods, quotas, rbac,
-    resource_slices, services, stateful_sets, storage, warnings, webhooks, workloads,
+    admission_policies, authorization, autoscaling, certificates, classes, config, custom, device_taints,
+    devices, endpoints, events, flow_control, jobs, migrations, networking, nodes, persistent_volumes,
+    pod_certificates, pods, quotas, rbac, resource_slices, services, stateful_sets, storage, trust_bundles,
+    warnings, webhooks, workloads,
 };
 
 #[rustfmt::skip]
@@ -54,10 +57,10 @@ pub(super) static GROUPS: &[Group] = &[
         kind("SubjectAccessReview", "subjectaccessreviews", Cluster).verbs("create").validate(authorization::validate_review),
     ]),
     group("autoscaling", "v2", &[
-        kind("HorizontalPodAutoscaler", "horizontalpodautoscalers", Namespaced).short(&["hpa"]).category("all").with(&[STATUS]).validate(autoscaling::validate_hpa),
+        kind("HorizontalPodAutoscaler", "horizontalpodautoscalers", Namespaced).short(&["hpa"]).category("all").with(&[STATUS]).generation_with(Gate::HPAGeneration).validate(autoscaling::validate_hpa),
     ]),
     group("autoscaling", "v1", &[
-        kind("HorizontalPodAutoscaler", "horizontalpodautoscalers", Namespaced).short(&["hpa"]).category("all").with(&[STATUS]).validate(autoscaling::validate_hpa),
+        kind("HorizontalPodAutoscaler", "horizontalpodautoscalers", Namespaced).short(&["hpa"]).category("all").with(&[STATUS]).generation_with(Gate::HPAGeneration).validate(autoscaling::validate_hpa),
     ]),
     group("batch", "v1", &[
         kind("CronJob", "cronjobs", Namespaced).short(&["cj"]).category("all").with(&[STATUS]).generation().validate(jobs::validate_cron_job).warn(warnings::for_workload),
@@ -65,6 +68,8 @@ pub(super) static GROUPS: &[Group] = &[
     ]),
     group("certificates.k8s.io", "v1", &[
         kind("CertificateSigningRequest", "certificatesigningrequests", Cluster).short(&["csr"]).with(&[("approval", "", READ_WRITE), STATUS]).select(&["spec.signerName"]).prepare(prepare::csr).validate(certificates::validate_csr),
+        kind("ClusterTrustBundle", "clustertrustbundles", Cluster).gate(Gate::ClusterTrustBundle).conditional().select(&["spec.signerName"]).validate(trust_bundles::validate_bundle),
+        kind("PodCertificateRequest", "podcertificaterequests", Namespaced).gate(Gate::PodCertificateRequest).with(&[STATUS]).conditional().select(&["spec.signerName", "spec.podName", "spec.nodeName"]).validate(pod_certificates::validate_request),
     ]),
     group("networking.k8s.io", "v1", &[
         kind("IngressClass", "ingressclasses", Cluster).generation().validate(networking::validate_ingress_class),
@@ -99,7 +104,7 @@ pub(super) static GROUPS: &[Group] = &[
         kind("ValidatingWebhookConfiguration", "validatingwebhookconfigurations", Cluster).category(API).generation().conditional().validate(webhooks::validate_configuration),
     ]),
     group("apiextensions.k8s.io", "v1", &[
-        kind("CustomResourceDefinition", "customresourcedefinitions", Cluster).short(&["crd", "crds"]).category(API).with(&[STATUS]).generation().conditional().prepare(prepare::crd).validate(custom::validate_crd).warn(custom::unknown_formats),
+        kind("CustomResourceDefinition", "customresourcedefinitions", Cluster).short(&["crd", "crds"]).category(API).with(&[STATUS]).generation().conditional().prepare(prepare::crd).validate(custom::validate_crd).warn(custom::crd_warnings),
     ]),
     group("scheduling.k8s.io", "v1", &[
         kind("PriorityClass", "priorityclasses", Cluster).short(&["pc"]).generation().prepare(prepare::priority_class).validate(classes::validate_priority_class),
@@ -115,13 +120,17 @@ pub(super) static GROUPS: &[Group] = &[
     ]),
     group("resource.k8s.io", "v1", &[
         kind("DeviceClass", "deviceclasses", Cluster).generation().validate(devices::validate_class),
+        kind("DeviceTaintRule", "devicetaintrules", Cluster).gate(Gate::DRADeviceTaintRules).with(&[STATUS]).generation().validate(device_taints::validate_rule),
         kind("ResourceClaim", "resourceclaims", Namespaced).with(&[STATUS]).prepare(prepare::resource_claim).validate(devices::validate_claim),
         kind("ResourceClaimTemplate", "resourceclaimtemplates", Namespaced).validate(devices::validate_template),
-        kind("ResourceSlice", "resourceslices", Cluster).generation().select(&["spec.nodeName", "spec.driver"]).validate(resource_slices::validate_slice).warn(warnings::for_resource_slice),
+        kind("ResourceSlice", "resourceslices", Cluster).generation().select(&["spec.nodeName", "spec.driver", "spec.pool.name since=1.37"]).validate(resource_slices::validate_slice).warn(warnings::for_resource_slice),
     ]),
     group("flowcontrol.apiserver.k8s.io", "v1", &[
         kind("FlowSchema", "flowschemas", Cluster).with(&[STATUS]).generation().validate(flow_control::validate_flow_schema),
         kind("PriorityLevelConfiguration", "prioritylevelconfigurations", Cluster).with(&[STATUS]).generation().validate(flow_control::validate_priority_level),
+    ]),
+    group("storagemigration.k8s.io", "v1", &[
+        kind("StorageVersionMigration", "storageversionmigrations", Cluster).gate(Gate::StorageVersionMigrator).with(&[STATUS]).conditional().validate(migrations::validate_migration),
     ]),
 ];
 

@@ -12,7 +12,7 @@ pub mod app_armor {
 }
 pub use crate::descriptor::{Resource, Strategy, Subresource, Validate};
 use crate::validation::custom;
-pub use builtin::builtin;
+pub use builtin::{builtin, builtin_in, gate};
 
 /// The strategy of all custom resources.
 pub static CUSTOM: Strategy =

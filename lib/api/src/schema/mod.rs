@@ -2,9 +2,10 @@
 //!
 //! `types.txt` holds the built-in types, one field a line:
 //! `name[!] [*]type [atomic|granular|set|map=KEY[:DEFAULT],..] [merge[=KEY]] [retain] [replace]
-//! [in=EMBEDDED] [go=NAME] [@NUMBER]`. `!` marks a field that upstream always writes, `*` one that it writes even
+//! [in=EMBEDDED] [go=NAME] [since=RELEASE] [until=RELEASE] [@NUMBER]`. `!` marks a field that upstream always writes, `*` one that it writes even
 //! when zero; `merge`, `retain` (retainKeys) and `replace` serve strategic merge patches; `go` is its name in
-//! Go where that does not follow from the one in JSON, `@` the protobuf field number where it is not the next. A type is parsed when it is first needed.
+//! Go where that does not follow from the one in JSON, `@` the protobuf field number where it is not the next.
+//! `since` and `until` name the first and the last release that has the field. A type is parsed when it is first needed.
 //! `NAME = TYPE[: VALUE | ..]` names another type, and the texts that it may hold.
 
 mod custom;
@@ -19,8 +20,10 @@ use serde_json::Value;
 
 use layout::Layout;
 use rules::Rules;
-pub(crate) use table::package;
+#[cfg(test)]
+pub(crate) use table::named_in;
 pub use table::{builtin, named};
+pub(crate) use table::{builtin_in, package};
 
 /// The type tree of a kind. Built-in kinds get theirs from a table, custom kinds from their
 /// CustomResourceDefinition.

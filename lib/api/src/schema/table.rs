@@ -2,14 +2,18 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
+
+use release::Release;
 
 use super::{Field, Key, Layout, List, Rules, Schema, Shape, Struct, StructRef, Type};
+use crate::releases::{PerRelease, is_in};
 
 static TEXT: &str = include_str!("types.txt");
 
-/// A named type of the table.
+/// A named type of the table, as one release has it.
 pub struct Entry {
+    release: Release,
     package: &'static str,
     name: &'static str,
     /// The first line after the name, then the fields.
@@ -18,9 +22,14 @@ pub struct Entry {
     layout: OnceLock<Box<Layout>>,
 }
 
-/// The type tree of a built-in kind.
+/// The type tree of a built-in kind in the served release.
 pub fn builtin(group: &str, version: &str, kind: &str) -> Option<Arc<Schema>> {
-    named(&package(group, version), kind).map(Arc::new)
+    builtin_in(Release::served(), group, version, kind)
+}
+
+/// The type tree of a built-in kind in `release`.
+pub(crate) fn builtin_in(release: Release, group: &str, version: &str, kind: &str) -> Option<Arc<Schema>> {
+    named_in(release, &package(group, version), kind).map(Arc::new)
 }
 
 /// The package of a group version, as `apps.v1`.
@@ -33,9 +42,13 @@ pub(crate) fn package(group: &str, version: &str) -> String {
     format!("{package}.{version}")
 }
 
-/// A built-in type by package and name: `("meta.v1", "DeleteOptions")`.
+/// A built-in type of the served release, by package and name: `("meta.v1", "DeleteOptions")`.
 pub fn named(package: &str, name: &str) -> Option<Schema> {
-    let entry = find(package, name)?;
+    named_in(Release::served(), package, name)
+}
+
+pub(crate) fn named_in(release: Release, package: &str, name: &str) -> Option<Schema> {
+    let entry = find(release, package, name)?;
     Some(Schema {
         root: entry.as_type(),
         source: None,
@@ -51,11 +64,11 @@ impl Entry {
     pub(crate) fn fields(&'static self) -> &'static Struct {
         self.parsed.get_or_init(|| {
             let (mut before, mut tag_path) = ("", [0; 3]);
-            let numbered = self.body.lines().skip(1).enumerate().map(|(order, line)| {
-                let mut field = Field { order, ..parse_field(self.package, line) };
+            let numbered = self.body.lines().skip(1).enumerate().filter_map(|(order, line)| {
+                let mut field = Field { order, ..parse_field(self, line) };
                 tag_path = parse_tag_path(line, tag_path, field.embedded == before);
                 (before, field.tag_path) = (field.embedded, tag_path);
-                field
+                is_in(self.release, line).then_some(field)
             });
             let mut fields: Vec<_> = numbered.collect();
             fields.sort_by(|a, b| a.name.cmp(&b.name));
@@ -91,7 +104,7 @@ impl Entry {
         match head.split_once("= ") {
             Some((_, text)) => {
                 let (text, values) = text.split_once(": ").unwrap_or((text, ""));
-                let named = parse_type(self.package, text);
+                let named = parse_type(self, text);
                 let values = if values.is_empty() { named.values } else { values };
                 Type { spelling: self.name, values, ..named }
             }
@@ -110,13 +123,14 @@ impl fmt::Debug for Entry {
 }
 
 /// Looks up a type by package and name.
-fn find(package: &str, name: &str) -> Option<&'static Entry> {
-    static INDEX: LazyLock<Vec<Entry>> = LazyLock::new(build_index);
-    let at = INDEX.binary_search_by(|entry| (entry.package, entry.name).cmp(&(package, name))).ok()?;
-    Some(&INDEX[at])
+fn find(release: Release, package: &str, name: &str) -> Option<&'static Entry> {
+    static INDEXES: PerRelease<Vec<Entry>> = PerRelease::new(build_index);
+    let index = INDEXES.get(release);
+    let at = index.binary_search_by(|entry| (entry.package, entry.name).cmp(&(package, name))).ok()?;
+    Some(&index[at])
 }
 
-fn build_index() -> Vec<Entry> {
+fn build_index(release: Release) -> Vec<Entry> {
     let mut entries = Vec::new();
     for section in TEXT.split("package ").skip(1) {
         let (package, types) = section.split_once('\n').unwrap_or((section, ""));
@@ -126,7 +140,14 @@ fn build_index() -> Vec<Entry> {
             let (text, others) = rest.split_at(end.unwrap_or(rest.len()));
             let name = &text[..text.find([' ', '\n']).unwrap_or(text.len())];
             let body = &text[name.len()..];
-            entries.push(Entry { package, name, body, parsed: OnceLock::new(), layout: OnceLock::new() });
+            entries.push(Entry {
+                release,
+                package,
+                name,
+                body,
+                parsed: OnceLock::new(),
+                layout: OnceLock::new(),
+            });
             rest = others;
         }
     }
@@ -135,11 +156,11 @@ fn build_index() -> Vec<Entry> {
 }
 
 /// Parses a field's line, as ` ports! []ContainerPort map=containerPort,protocol:"TCP" merge=containerPort`.
-fn parse_field(package: &'static str, line: &'static str) -> Field {
+fn parse_field(holder: &Entry, line: &'static str) -> Field {
     let mut words = line.split_whitespace();
     let name = words.next().unwrap_or_default();
     let text = words.next().unwrap_or_default();
-    let mut kind = parse_type(package, text.trim_start_matches('*'));
+    let mut kind = parse_type(holder, text.trim_start_matches('*'));
     let (mut retain_keys, mut replaced, mut granular, mut embedded) = (false, false, false, "");
     let mut go_name = "";
     for word in words {
@@ -208,11 +229,12 @@ fn parse_key(text: &'static str) -> Key {
     Key { name: Cow::Borrowed(name), default: default.and_then(|text| serde_json::from_str(text).ok()) }
 }
 
-fn parse_type(package: &'static str, text: &'static str) -> Type {
+/// Parses a type that `holder` names.
+fn parse_type(holder: &Entry, text: &'static str) -> Type {
     let plain = |shape| Type { shape, atomic: false, spelling: text, values: "" };
     if let Some(item) = text.strip_prefix("[]").filter(|item| *item != "byte") {
         let list = List {
-            item: parse_type(package, item),
+            item: parse_type(holder, item),
             keys: Box::default(),
             merge: false,
             merge_key: None,
@@ -221,9 +243,9 @@ fn parse_type(package: &'static str, text: &'static str) -> Type {
         return Type { shape: Shape::List(Box::new(list)), atomic: true, spelling: text, values: "" };
     }
     if let Some((_, value)) = text.strip_prefix("map[").and_then(|text| text.split_once(']')) {
-        return plain(Shape::Map(Box::new(parse_type(package, value))));
+        return plain(Shape::Map(Box::new(parse_type(holder, value))));
     }
-    let (home, name) = text.rsplit_once('.').unwrap_or((package, text));
+    let (home, name) = text.rsplit_once('.').unwrap_or((holder.package, text));
     match name {
         "string" | "UID" | "NodeName" => plain(Shape::String),
         "bool" => plain(Shape::Bool),
@@ -238,11 +260,11 @@ fn parse_type(package: &'static str, text: &'static str) -> Type {
         "RawExtension" | "FieldsV1" => Type { atomic: true, ..plain(Shape::Raw) },
         "JSON" => Type { atomic: true, ..plain(Shape::Json) },
         "JSONSchemaPropsOrArray" | "JSONSchemaPropsOrBool" | "JSONSchemaPropsOrStringArray" => {
-            plain(Shape::SchemaOr(Box::new(parse_type(package, "JSONSchemaProps"))))
+            plain(Shape::SchemaOr(Box::new(parse_type(holder, "JSONSchemaProps"))))
         }
         _ => {
-            let entry =
-                find(home, name).unwrap_or_else(|| panic!("types.txt names an unknown type {home}.{name}"));
+            let entry = find(holder.release, home, name)
+                .unwrap_or_else(|| panic!("types.txt names an unknown type {home}.{name}"));
             Type { spelling: text, ..entry.as_type() }
         }
     }
@@ -252,9 +274,25 @@ fn parse_type(package: &'static str, text: &'static str) -> Type {
 mod tests {
     use super::*;
 
+    fn all_entries() -> impl Iterator<Item = &'static Entry> {
+        Release::ALL.iter().flat_map(|release| &*build_index(*release).leak())
+    }
+
+    #[test]
+    fn a_field_exists_in_its_releases_and_keeps_its_number() {
+        let number = |release, name, field| {
+            let entry = find(release, "core.v1", name).unwrap();
+            entry.fields().field(field).map(|field| field.tag_path[0])
+        };
+        assert_eq!(number(Release::V1_36, "NodeSystemInfo", "runningInUserNamespace"), None);
+        assert_eq!(number(Release::V1_37, "NodeSystemInfo", "runningInUserNamespace"), Some(12));
+        assert_eq!(number(Release::V1_36, "NodeAllocatableResourceClaimStatus", "resources"), Some(3));
+        assert_eq!(number(Release::V1_37, "NodeAllocatableResourceClaimStatus", "resources"), None);
+    }
+
     #[test]
     fn the_whole_table_parses() {
-        for entry in build_index().leak().iter() {
+        for entry in all_entries() {
             match &entry.as_type().shape {
                 Shape::Struct(fields) => assert_eq!(fields.get().name, entry.name),
                 shape => assert!(entry.body.contains('='), "{entry:?} {shape:?}"),
@@ -264,7 +302,7 @@ mod tests {
 
     #[test]
     fn every_field_but_the_type_is_in_the_protobuf_layout() {
-        for entry in build_index().leak().iter() {
+        for entry in all_entries() {
             for field in &entry.fields().fields {
                 let found = entry.layout().by_name(field.name.as_bytes());
                 assert_eq!(found.is_none(), field.embedded == "TypeMeta", "{entry:?} {}", field.name);

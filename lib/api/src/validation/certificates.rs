@@ -97,7 +97,7 @@ fn validate_usages(usages: &FieldCursor, before: &Value, errs: &mut ErrorList) {
     }
 }
 
-fn validate_signer_name(cursor: &FieldCursor, errs: &mut ErrorList) {
+pub(super) fn validate_signer_name(cursor: &FieldCursor, errs: &mut ErrorList) {
     if !cursor.must_be_set(errs) {
         return;
     }

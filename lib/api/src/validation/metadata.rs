@@ -7,7 +7,7 @@ use super::field::{ErrorList, FieldCursor, is_full};
 use super::formats::{self, Format, label_value, long_name, qualified_name};
 use crate::json::JsonExt;
 
-const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
+pub(super) const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 const MAX_MANAGER_LENGTH: usize = 128;
 const MAX_SUBRESOURCE_LENGTH: usize = 256;
 /// Finalizers that need no domain.
@@ -220,7 +220,7 @@ fn validate_finalizers(finalizers: &FieldCursor, errs: &mut ErrorList) {
 }
 
 /// A finalizer without a domain must be one of [`FINALIZERS`].
-fn validate_kube_finalizers(metadata: &FieldCursor, errs: &mut ErrorList) {
+pub(super) fn validate_kube_finalizers(metadata: &FieldCursor, errs: &mut ErrorList) {
     for name in metadata.field("finalizers").items() {
         validate_kube_finalizer(&name, errs);
     }

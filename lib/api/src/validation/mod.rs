@@ -14,6 +14,7 @@ pub(crate) mod config;
 mod containers;
 pub mod custom;
 mod device_selectors;
+pub(crate) mod device_taints;
 pub(crate) mod devices;
 pub(crate) mod endpoints;
 mod env;
@@ -25,10 +26,12 @@ mod job_status;
 pub(crate) mod jobs;
 pub(crate) mod limits;
 mod metadata;
+pub(crate) mod migrations;
 pub(crate) mod networking;
 pub(crate) mod nodes;
 mod pem;
 pub(crate) mod persistent_volumes;
+pub(crate) mod pod_certificates;
 mod pod_os;
 mod pod_resize;
 mod pod_status;
@@ -36,6 +39,7 @@ mod pod_update;
 pub(crate) mod pods;
 mod probes;
 mod profiles;
+mod public_keys;
 pub(crate) mod quotas;
 pub(crate) mod rbac;
 mod references;
@@ -47,6 +51,7 @@ mod security;
 pub(crate) mod services;
 pub(crate) mod stateful_sets;
 pub(crate) mod storage;
+pub(crate) mod trust_bundles;
 mod volume_sources;
 mod volumes;
 pub(crate) mod warnings;
@@ -65,7 +70,7 @@ pub use services::families as service_families;
 
 #[allow(deprecated)]
 pub use crate::compat::name_fault;
-use crate::{FieldError, Resource, formats};
+use crate::{FieldError, Release, Resource, formats};
 
 /// client-go's error for a name that cannot be part of a request path; `None` if it can.
 pub fn name_error(name: &str) -> Option<String> {
@@ -88,9 +93,22 @@ pub fn validate(resource: &Resource, subresource: &str, new: &Value, old: Option
         metadata::validate_before_update(&FieldCursor::root(new), old, &mut errs);
     }
     (resource.strategy.validate)(subresource, new, old, &mut errs);
+    if Release::V1_37.is_reached() {
+        pods::validate_template_images(resource.builtin_kind(), new, old, &mut errs);
+    }
     if old.is_none() && errs.is_empty() && resource.schema.source.is_none() {
         metadata::validate_meta(&FieldCursor::root(new).field("metadata"), formats::path_segment, &mut errs);
     }
+    errs
+}
+
+/// The field errors of the labels and annotations that a Binding adds to its pod.
+pub fn binding_metadata(binding: &Value) -> Vec<FieldError> {
+    let mut errs = ErrorList::new();
+    let binding = FieldCursor::root(binding);
+    let annotations = binding.field("metadata.annotations");
+    metadata::validate_labels(&binding.field("metadata.labels"), &mut errs);
+    metadata::validate_annotations(&annotations, &mut errs);
     errs
 }
 

@@ -10,11 +10,20 @@ use x509_parser::public_key::PublicKey;
 
 pub(super) struct Block {
     pub(super) kind: String,
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
+    /// Whether `Name: value` lines precede the data.
+    pub(super) has_headers: bool,
 }
 
-/// Decodes the non-empty blocks of PEM data.
+/// Decodes the non-empty blocks of PEM data that have no headers.
 pub(super) fn decode_blocks(text: &[u8]) -> Vec<Block> {
+    let mut blocks = decode_blocks_with_headers(text);
+    blocks.retain(|block| !block.bytes.is_empty() && !block.has_headers);
+    blocks
+}
+
+/// Decodes all blocks of PEM data.
+pub(super) fn decode_blocks_with_headers(text: &[u8]) -> Vec<Block> {
     let text = String::from_utf8_lossy(text);
     let mut found = Vec::new();
     let mut rest = &*text;
@@ -22,9 +31,9 @@ pub(super) fn decode_blocks(text: &[u8]) -> Vec<Block> {
         let Some((kind, body)) = after_begin.split_once("-----") else { break };
         let end = format!("-----END {kind}-----");
         let Some((body, after)) = body.split_once(&end) else { break };
-        let body: String = body.split_whitespace().collect();
-        if let Some(bytes) = STANDARD.decode(body).ok().filter(|bytes| !bytes.is_empty()) {
-            found.push(Block { kind: kind.to_owned(), bytes });
+        let data = body.lines().skip_while(|line| line.trim().is_empty() || line.contains(':'));
+        if let Ok(bytes) = STANDARD.decode(data.flat_map(str::split_whitespace).collect::<String>()) {
+            found.push(Block { kind: kind.to_owned(), bytes, has_headers: body.contains(':') });
         }
         rest = after;
     }

@@ -223,7 +223,8 @@ fn validate_user(user: &FieldCursor, spec: &Value, errs: &mut ErrorList) {
         user.forbidden_if_set(errs, "cannot be set for a windows pod");
         return;
     }
-    user.field("uid").within(0, MAX_ID, errs);
+    // An image may name any user that the kernel has.
+    user.field("uid").within(0, u32::MAX.into(), errs);
     user.field("gid").within(0, MAX_ID, errs);
     user.field("supplementalGroups").items().for_each(|group| group.within(0, MAX_ID, errs));
 }

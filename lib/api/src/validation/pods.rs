@@ -100,6 +100,29 @@ pub(super) fn validate_template(template: &FieldCursor, errs: &mut ErrorList) {
     }
 }
 
+/// Requires the `reference` of each image volume in a workload's template, unless the stored one lacks one already.
+pub(super) fn validate_template_images(kind: &str, new: &Value, old: Option<&Value>, errs: &mut ErrorList) {
+    let path = match kind {
+        "CronJob" => "spec.jobTemplate.spec.template.spec.volumes",
+        "PodTemplate" => "template.spec.volumes",
+        "DaemonSet" | "Deployment" | "Job" | "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
+            "spec.template.spec.volumes"
+        }
+        _ => return,
+    };
+    let lacks_reference =
+        |volume: &FieldCursor| volume.field("image").is_set() && volume.field("image.reference").is_empty();
+    if old
+        .is_some_and(|old| FieldCursor::root(old).field(path).items().any(|volume| lacks_reference(&volume)))
+    {
+        return;
+    }
+
+    for volume in FieldCursor::root(new).field(path).items().filter(lacks_reference) {
+        volume.field("image.reference").required(errs, "");
+    }
+}
+
 pub(super) fn validate_template_metadata(template: &FieldCursor, errs: &mut ErrorList) {
     let annotations = template.field_as("metadata.annotations", "annotations");
     metadata::validate_labels(&template.field_as("metadata.labels", "labels"), errs);

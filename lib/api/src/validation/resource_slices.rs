@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use release::{Gate, Release};
 use serde_json::Value;
 
 use super::compare::string_set;
-use super::devices::{EFFECTS, validate_list, validate_pool_name, validate_qualified_name, validate_set};
+use super::device_taints::validate_taint;
+use super::devices::{validate_list, validate_pool_name, validate_qualified_name, validate_set};
 use super::field::{ErrorList, FieldCursor};
-use super::formats::{dns_label, dns_subdomain, label_value};
+use super::formats::{dns_label, dns_subdomain};
 use super::metadata::validate_label_key;
 use super::resources::amount;
 use super::volumes::validate_driver_name;
@@ -137,9 +139,7 @@ fn validate_device(device: &FieldCursor, is_per_device: bool, errs: &mut ErrorLi
         }
     }
     validate_list(&device.field("taints"), MAX_TAINTS, errs, |taint, errs| {
-        validate_label_key(&taint.field("key"), errs);
-        taint.field("value").may_be(label_value, errs);
-        taint.field("effect").must_be_one_of(EFFECTS, errs);
+        validate_taint(taint, None, errs);
     });
     validate_set(
         &device.field("consumesCounters"),
@@ -263,9 +263,12 @@ fn validate_valid_values(
     });
     let mut seen = BTreeSet::new();
     for option in values.items().filter(|_| is_whole) {
-        let whole = amount(&option).value();
-        if !seen.insert(whole) {
-            option.with_value(&whole.to_string().into()).duplicate(errs);
+        let counted = match Gate::DRAFractionalCapacityRange.is_enabled() {
+            true => amount(&option).to_string(),
+            false => amount(&option).value().to_string(),
+        };
+        if !seen.insert(counted.clone()) {
+            option.with_value(&counted.into()).duplicate(errs);
         }
     }
     if !is_whole || !values.items().any(|option| amount(&option) == amount(default)) {
@@ -294,16 +297,65 @@ fn validate_valid_range(
         };
     let (all, chosen, low) = (amount(capacity), amount(default), amount(&min));
     rule(&min, low > all, &min, "min is larger than capacity value", capacity.str());
-    rule(&min, chosen < low, default, "default is less than min", min.str());
+    let is_about_default = Release::V1_37.is_reached();
+    rule(
+        if is_about_default { default } else { &min },
+        chosen < low,
+        default,
+        "default is less than min",
+        min.str(),
+    );
     if max.is_set() {
         let high = amount(&max);
         rule(&max, low > high, &min, "min is larger than max", max.str());
         rule(&max, high > all, &max, "max is larger than capacity value", capacity.str());
-        rule(&max, chosen > high, default, "default is more than max", max.str());
+        rule(
+            if is_about_default { default } else { &max },
+            chosen > high,
+            default,
+            "default is more than max",
+            max.str(),
+        );
     }
-    if step.is_set() {
+    if step.is_set()
+        && (!Release::V1_37.is_reached() || can_count_steps(&step, &[default, &min, &max, &step], errs))
+    {
         validate_steps(capacity, &min, &[default, &max], &step, errs);
     }
+}
+
+/// Requires a positive step, and amounts that the allocator can count in 64 bits.
+fn can_count_steps(step: &FieldCursor, amounts: &[&FieldCursor], errs: &mut ErrorList) -> bool {
+    if amount(step) <= Quantity::default() {
+        step.invalid(errs, "must be greater than zero");
+        return false;
+    }
+
+    let before = errs.len();
+    let in_millis = counts_in_millis(amounts);
+    let largest = Quantity::parse(&i64::MAX.to_string()).expect("an integer is a quantity");
+    for cursor in amounts {
+        match amount(cursor) {
+            value if value < Quantity::default() => {
+                cursor.invalid(errs, "must be greater than or equal to 0")
+            }
+            value if value > largest => {
+                cursor.invalid(errs, &format!("must not be larger than {}", i64::MAX))
+            }
+            value if in_millis && Quantity::from_milli(value.milli()) != value => {
+                cursor.invalid(errs, "value cannot be represented as a milli value");
+            }
+            _ => {}
+        }
+    }
+    errs.len() == before
+}
+
+/// Whether a range with these amounts is counted in thousandths rather than in whole units.
+fn counts_in_millis(amounts: &[&FieldCursor]) -> bool {
+    let is_fractional = |value: Quantity| value.milli() % 1000 != 0 && value.milli() != i64::MAX;
+    Gate::DRAFractionalCapacityRange.is_enabled()
+        && amounts.iter().any(|cursor| is_fractional(amount(cursor)))
 }
 
 /// Requires each value to be a whole number of steps from the minimum.
@@ -320,9 +372,10 @@ fn validate_steps(
         let first = first.text(notation);
         step.invalid(errs, &format!("one step {first} is larger than capacity value: {}", capacity.str()));
     }
+    let in_millis = counts_in_millis(amounts) || counts_in_millis(&[min, step]);
+    let count = |value: Quantity| i128::from(if in_millis { value.milli() } else { value.value() });
     for value in amounts.iter().filter(|value| value.is_set()) {
-        let distance = i128::from(amount(value).value()) - i128::from(low.value());
-        if distance.checked_rem(amount(step).value().into()) != Some(0) {
+        if (count(amount(value)) - count(low)).checked_rem(count(amount(step))) != Some(0) {
             let msg =
                 format!("value is not a multiple of a given step ({}) from ({})", step.str(), min.str());
             step.with_value(value.value).invalid(errs, &msg);

@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::field::{ErrorList, FieldCursor};
 use super::formats::dns_label;
 use super::workloads::{
-    validate_available, validate_collision_count, validate_counters, validate_pod_selector,
+    int_value, validate_available, validate_collision_count, validate_counters, validate_int_or_percent,
+    validate_max_100_percent, validate_pod_selector,
 };
 use super::{metadata, persistent_volumes, pods};
 use crate::json::JsonExt;
@@ -103,7 +104,15 @@ fn validate_strategy(strategy: &FieldCursor, errs: &mut ErrorList) {
             rolling.invalid(errs, "only allowed for updateStrategy 'RollingUpdate'");
         }
         "OnDelete" => {}
-        "RollingUpdate" => rolling.field("partition").not_negative(errs),
+        "RollingUpdate" => {
+            rolling.field("partition").not_negative(errs);
+            let max_unavailable = rolling.field("maxUnavailable");
+            validate_int_or_percent(&max_unavailable, errs);
+            if max_unavailable.is_set() && int_value(&max_unavailable) == 0 {
+                max_unavailable.invalid(errs, "cannot be 0");
+            }
+            validate_max_100_percent(&max_unavailable, errs);
+        }
         _ => strategy.invalid(errs, "must be 'RollingUpdate' or 'OnDelete'"),
     }
 }

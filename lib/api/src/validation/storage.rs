@@ -144,7 +144,10 @@ pub(crate) fn validate_attachment(_: &str, new: &Value, old: Option<&Value>, err
     for field in ["attachError", "detachError"] {
         let error = status.field(field);
         if error.field("message").len() > MAX_ERROR_LENGTH {
-            error.field("message").too_long(errs, MAX_METADATA_BYTES);
+            // 1.36 names the wrong limit.
+            let limit =
+                if crate::Release::V1_37.is_reached() { MAX_ERROR_LENGTH } else { MAX_METADATA_BYTES };
+            error.field("message").too_long(errs, limit);
         }
         error.field("errorCode").within(0, i32::MAX.into(), errs);
     }

@@ -331,6 +331,29 @@ fn validate_projected(volume: &FieldCursor, errs: &mut ErrorList) {
                 validate_unreserved_path(&path, errs);
             }
         }
+        let mut validate_path = |path: &FieldCursor, errs: &mut ErrorList| {
+            validate_unreserved_path(path, errs);
+            claim(path.str(), path.str(), errs);
+        };
+        let bundle = source.field("clusterTrustBundle");
+        if bundle.is_set() {
+            super::trust_bundles::validate_projection(&bundle, errs);
+            bundle.field("path").must_be_set(errs);
+            validate_path(&bundle.field("path"), errs);
+        }
+        let certificate = source.field("podCertificate");
+        if certificate.is_set() {
+            super::pod_certificates::validate_projection(&certificate, errs);
+            let paths = ["credentialBundlePath", "keyPath", "certificateChainPath"]
+                .map(|path| certificate.field(path));
+            paths.iter().for_each(|path| validate_path(path, errs));
+            if paths.iter().all(FieldCursor::is_empty) {
+                certificate.required(
+                    errs,
+                    "specify at least one of credentialBundlePath, keyPath, and certificateChainPath",
+                );
+            }
+        }
         if source.len() > 1 {
             source.forbidden(errs, "may not specify more than 1 volume type per source");
         }

@@ -148,7 +148,7 @@ pub(super) fn validate_max_100_percent(cursor: &FieldCursor, errs: &mut ErrorLis
 }
 
 /// The number of an `IntOrString`, ignoring a percent sign.
-fn int_value(cursor: &FieldCursor) -> i64 {
+pub(super) fn int_value(cursor: &FieldCursor) -> i64 {
     cursor.value.as_i64().unwrap_or_else(|| cursor.str().trim_end_matches('%').parse().unwrap_or_default())
 }
 

@@ -1,10 +1,14 @@
 //! Compares decoding, protobuf and OpenAPI with upstream's fully populated objects and its OpenAPI document.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use serde_json::Value;
 use windlass_api::decode::{FieldValidation, json, type_of};
 use windlass_api::openapi::v2;
 use windlass_api::protobuf::{decode, encode, open};
-use windlass_api::{builtin, schema};
+use windlass_api::resource::builtin_in;
+use windlass_api::{Release, Resource, builtin, schema};
 
 use crate::path;
 
@@ -102,11 +106,23 @@ fn strip(schema: &mut Value) {
 #[test]
 #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
 fn every_served_kind_is_read_and_written_as_upstream_does() {
+    compare_with_fixtures(builtin(), &path("reference/apitestdata"));
+}
+
+/// Like the test above, for the latest release.
+#[test]
+#[ignore = "needs a checkout of kubernetes/api: set WINDLASS_API_CHECKOUT"]
+fn upstreams_fixtures_of_the_latest_release_round_trip() {
+    let checkout = std::env::var_os("WINDLASS_API_CHECKOUT").expect("WINDLASS_API_CHECKOUT is set");
+    compare_with_fixtures(builtin_in(Release::LATEST), &Path::new(&checkout).join("testdata/HEAD"));
+}
+
+fn compare_with_fixtures(resources: &[Arc<Resource>], directory: &Path) {
     let mut failures = Vec::new();
-    for resource in builtin() {
+    for resource in resources {
         let group = if resource.group.is_empty() { "core" } else { &resource.group };
         let name = format!("{group}.{}.{}", resource.version, resource.kind);
-        let read = |end: &str| std::fs::read(path("reference/apitestdata").join(format!("{name}.{end}")));
+        let read = |end: &str| std::fs::read(directory.join(format!("{name}.{end}")));
         let (Ok(binary), Ok(json)) = (read("pb"), read("json")) else {
             // The reference has none for these two, which upstream keeps in modules of their own.
             assert!(["APIService", "CustomResourceDefinition"].contains(&resource.kind.as_str()), "{name}");

@@ -1,4 +1,6 @@
-//! The feature gates of Kubernetes 1.36 that have one value in Windlass, separated by white space.
+//! The feature gates that have one value in Windlass, separated by white space.
+//!
+//! A gate stays listed after upstream removes it, so that the flags of an upgraded cluster keep working.
 
 /// Implemented, and always on.
 pub(super) const ENABLED: &str = "
@@ -30,7 +32,7 @@ pub(super) const ENABLED: &str = "
     SchedulerAsyncPreemption SchedulerQueueingHints SeparateTaintEvictionController
     ServiceAccountNodeAudienceRestriction ServiceAccountTokenJTI ServiceAccountTokenNodeBinding
     ServiceAccountTokenNodeBindingValidation ServiceAccountTokenPodNodeInfo ServiceCIDRStatusFieldWiping
-    SidecarContainers StaleControllerConsistencyDaemonSet StaleControllerConsistencyJob
+    SidecarContainers StaleControllerConsistencyDaemonSet StaleControllerConsistencyHPA StaleControllerConsistencyJob
     StaleControllerConsistencyReplicaSet StaleControllerConsistencyStatefulSet StatefulSetSemanticRevisionComparison
     StorageVersionHash StreamingCollectionEncodingToJSON StreamingCollectionEncodingToProtobuf StrictIPCIDRValidation
     StructuredAuthenticationConfiguration SupplementalGroupsPolicy SystemdWatchdog
@@ -40,36 +42,38 @@ pub(super) const ENABLED: &str = "
 /// Off by default upstream.
 pub(super) const DISABLED: &str = "
     AllAlpha AllowDNSOnlyNodeCSR AllowInsecureKubeletCertificateSigningRequests
-    AllowOverwriteTerminationGracePeriodSeconds AllowUnsafeMalformedObjectDeletion APIServingWithRoutine
-    CBORServingAndStorage ChangeContainerStatusOnKubeletRestart ClientsAllowCBOR ClientsPreferCBOR
-    CloudControllerManagerWatchBasedRoutesReconciliation CloudControllerManagerWebhook ClusterTrustBundle
-    ClusterTrustBundleProjection ConcurrentWatchObjectDecode ContainerStopSignals CoordinatedLeaderElection
+    AllowOverwriteTerminationGracePeriodSeconds APIServerWebhookAuthenticationToken APIServingWithRoutine
+    AtomicWriteVolumeUserFields CBORServingAndStorage ChangeContainerStatusOnKubeletRestart ClientsAllowCBOR
+    ClientsPreferCBOR CloudControllerManagerWatchBasedRoutesReconciliation CloudControllerManagerWebhook
+    CompositePodGroup ConsistentListFromCacheSkipTimeoutFallback ContainerStopSignals CoordinatedLeaderElection
     CPUManagerPolicyAlphaOptions CRIListStreaming CrossNamespaceVolumeDataSource CSIVolumeHealth
-    DeclarativeValidationTakeover DRADeviceTaintRules DRAListTypeAttributes DRANodeAllocatableResources
-    DRAResourcePoolStatus DRAWorkloadResourceClaims EventedPLEG GangScheduling GenericWorkload GitRepoVolumeDriver
-    ImageVolumeWithDigest InPlacePodVerticalScalingExclusiveCPUs
-    InPlacePodVerticalScalingExclusiveMemory KMSv1 KubeletRegistrationGetOnExistsOnly
-    LocalStorageCapacityIsolationFSQuotaMonitoring LoggingAlphaOptions ManifestBasedAdmissionControlConfig
-    MaxUnavailableStatefulSet MemoryQoS MutablePVNodeAffinity NativeHistograms PersistentVolumeClaimUnusedSinceTime
-    PodAndContainerStatsFromCRI PodCertificateRequest PodLevelResourceManagers PodLogsQuerySplitStreams PodsAPI
-    QOSReserved ReduceDefaultCrashLoopBackOffDecay RuntimeClassInImageCriAPI SchedulerAsyncAPICalls SELinuxMount
-    SeparateCacheWatchRPC ShardedListAndWatch StorageCapacityScoring StorageVersionAPI StorageVersionMigrator
-    TaintTolerationComparisonOperators TopologyAwareWorkloadScheduling TopologyManagerPolicyAlphaOptions
-    UserNamespacesHostNetworkSupport VolumeLimitScaling WindowsCPUAndMemoryAffinity WindowsHostNetwork
-    WorkloadAwarePreemption WorkloadWithJob";
+    DeclarativeValidationTakeover DefaultPodSysctls DRADerivedAttributes DRADeviceCompatibilityGroups
+    DRAListTypeAttributes DRANodeAllocatableResources DRAOptionalNodeOperations DRAPartitionableDevicesType
+    DRAResourcePoolStatus DRAWorkloadResourceClaims EmptyDirVolumeMode EventedPLEG EvictionRequestAPI GangScheduling
+    GenericWorkload GitRepoVolumeDriver GRPCContainerProbeTLS H2CContainerProbe ImageVolumeWithDigest
+    InPlacePodVerticalScalingExclusiveCPUs InPlacePodVerticalScalingExclusiveMemory
+    InPlacePodVerticalScalingMemoryBackedVolumes InPlacePodVerticalScalingSchedulerPreemption
+    InterPodAffinityHostnameFastPath KMSv1 KubeletAllocatedPodsEndpoint KubeletRegistrationGetOnExistsOnly
+    KubeProxyNFTablesLocalhostNodePorts LocalStorageCapacityIsolationFSQuotaMonitoring LoggingAlphaOptions
+    MutablePVNodeAffinity NodeLifecycleConditions PodAndContainerStatsFromCRI PodGroupPreemptionPolicy
+    PodLevelResourceManagers PodLogsQuerySplitStreams QOSReserved ReduceDefaultCrashLoopBackOffDecay
+    RuntimeClassInImageCriAPI SchedulerAsyncAPICalls SchedulerPreQueueingHints SeparateCacheWatchRPC ShardedListAndWatch
+    StatefulSetRecreateStrategy StorageVersionAPI TaintTolerationComparisonOperators TopologyAwareWorkloadScheduling
+    TopologyManagerPolicyAlphaOptions UserNamespacesHostNetworkSupport VolumeBindMountOptions
+    WindowsCPUAndMemoryAffinity WindowsHostNetwork WorkloadAwarePreemption WorkloadWithJob";
 
-/// On by default upstream, and absent: see docs/reference/differences.md.
+/// On by default in the latest release, and absent: see docs/reference/differences.md.
 pub(super) const ABSENT: &str = "
-    DRASchedulerFilterTimeout ExtendWebSocketsToKubelet ExternalServiceAccountTokenSigner KubeletSeparateDiskGC
-    SELinuxChangePolicy SELinuxMountReadWriteOncePod SizeBasedListCostEstimate
-    StructuredAuthenticationConfigurationEgressSelector StructuredAuthenticationConfigurationJWKSMetrics
-    UnauthenticatedHTTP2DOSMitigation UnknownVersionInteroperabilityProxy WindowsGracefulNodeShutdown WinDSR
-    WinOverlay";
+    ConcurrentWatchObjectDecode DRASchedulerFilterTimeout ExtendWebSocketsToKubelet ExternalServiceAccountTokenSigner
+    KubeletSeparateDiskGC KubeProxyIPVS MemoryQoS NativeHistograms SELinuxChangePolicy SELinuxMount
+    SELinuxMountReadWriteOncePod SizeBasedListCostEstimate StructuredAuthenticationConfigurationEgressSelector
+    StructuredAuthenticationConfigurationJWKSMetrics UnauthenticatedHTTP2DOSMitigation
+    UnknownVersionInteroperabilityProxy WindowsGracefulNodeShutdown WinDSR WinOverlay";
 
 /// On by default upstream, where they choose between two implementations in its Go code.
 pub(super) const INTERNAL: &str = "
     AtomicFIFO BtreeWatchCache ClientsAllowCARotation ClientsAllowTLSCacheGC ContextualLogging DeclarativeValidation
-    DeclarativeValidationBeta DetectCacheInconsistency InformerResourceVersion InOrderInformers
-    InOrderInformersBatchProcess ListFromCacheSnapshot OpportunisticBatching PLEGOnDemandRelist
-    SchedulerPopFromBackoffQ StorageNamespaceIndex UnlockWhileProcessingFIFO WatchCacheInitializationPostStartHook
-    WatchListClient";
+    DeclarativeValidationBeta DetectCacheInconsistency EtcdRangeStream HPAOptimizedSelectorStore InformerResourceVersion
+    InOrderInformers InOrderInformersBatchProcess ListFromCacheSnapshot NFTablesNetlink OpportunisticBatching
+    PLEGOnDemandRelist SchedulerPopFromBackoffQ StorageNamespaceIndex UnlockWhileProcessingFIFO
+    WatchCacheInitializationPostStartHook WatchListClient";

@@ -32,6 +32,11 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
             operators::FUNCTIONS.iter().find(|(name, _)| *name == "_+_").expect("numbers can be added").1;
         list.iter().try_fold(zero, |sum, item| plus(&mut [sum, item]))
     }),
+    ("includes", |args| match args {
+        [Value::List(list), item] => Ok(Value::Bool(contains(list, item))),
+        [single, item] => Ok(Value::Bool(single.equals(item))),
+        _ => no_overload(),
+    }),
     ("indexOf", |args| index_of(args, false)),
     ("lastIndexOf", |args| index_of(args, true)),
     ("reverse", |args| match args {

@@ -2,20 +2,31 @@
 
 use std::collections::BTreeMap;
 
+use release::{Gate, Release};
 use serde_json::{Value, json};
 
 use super::{Old, restore_field};
 use crate::formats::MAX_SUBDOMAIN_LENGTH;
 use crate::json::JsonExt;
 use crate::json::items_mut;
-use crate::qos;
 use crate::validation::limits::{MAX_LABEL_KEYS, count_label_keys};
+use crate::{defaults, qos};
 
 /// Initializes a new pod's status; on a status update, keeps the fields that older kubelets omit.
 pub(in crate::resource) fn pod(subresource: &str, new: &mut Value, old: Old<'_>) {
     if new["spec"]["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
         new["spec"]["terminationGracePeriodSeconds"] = 1.into();
     }
+    if Gate::PodLevelResourcesFixDefaulting.is_enabled() {
+        match (subresource, old) {
+            ("", None) | ("resize", _) => defaults::default_pod_resources(&mut new["spec"]),
+            ("", Some(old)) if new["spec"]["resources"].is_null() => {
+                restore_field(new, old, "spec", "resources")
+            }
+            _ => {}
+        }
+    }
+
     match (subresource, old) {
         ("", None) => {
             new["status"] = json!({"phase": "Pending", "qosClass": qos::class(&new["spec"])});
@@ -34,7 +45,11 @@ pub(in crate::resource) fn pod(subresource: &str, new: &mut Value, old: Old<'_>)
         ("status", Some(old)) => {
             restore_field(new, old, "metadata", "ownerReferences");
             restore_field(new, old, "metadata", "deletionTimestamp");
-            for field in ["qosClass", "observedGeneration"] {
+            let claims: &[&str] = match Release::V1_37.is_reached() {
+                true => &["resourceClaimStatuses", "extendedResourceClaimStatus"],
+                false => &[],
+            };
+            for field in ["qosClass", "observedGeneration"].iter().chain(claims) {
                 if new["status"][field].is_null() {
                     restore_field(new, old, "status", field);
                 }

@@ -1,13 +1,11 @@
 //! The OpenAPI string formats of custom resources (kube-openapi's `strfmt`).
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
 
 use super::super::formats::{dns_label, dns_subdomain};
-use super::super::warnings;
 use crate::cel::{is_timestamp, is_uri, matches};
 use crate::json::JsonExt;
 
@@ -44,48 +42,16 @@ pub(super) fn has_format(format: &str, text: &str) -> bool {
     check(format, text).unwrap_or(true)
 }
 
-/// Warns about unrecognized formats that the stored CRD does not have.
-pub(crate) fn unknown_formats(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known: BTreeSet<_> = old.into_iter().flat_map(unknown_names).collect();
-    let mut found = Vec::new();
-    for name in unknown_names(new).into_iter().filter(|name| !known.contains(name)) {
-        warnings::add(&mut found, || format!("unrecognized format {name:?}"));
-    }
-    found
-}
-
-fn unknown_names(definition: &Value) -> Vec<String> {
-    let mut names = Vec::new();
-    for version in definition["spec"]["versions"].items() {
-        collect_unknown(&version["schema"]["openAPIV3Schema"], &mut names);
-    }
-    names
-}
-
-fn collect_unknown(schema: &Value, names: &mut Vec<String>) {
+/// Whether a schema's `format` is absent, or known for its type.
+pub(super) fn is_known(schema: &Value) -> bool {
     let format = schema["format"].str();
-    let is_known = match schema["type"].as_str() {
+    match schema["type"].as_str() {
         _ if format.is_empty() => true,
         None | Some("" | "string") => check(format, "").is_some(),
         Some("integer") => matches!(format, "int32" | "int64"),
         Some("number") => matches!(format, "float" | "double"),
         Some(_) => false,
-    };
-    if !is_known {
-        names.push(format.to_owned());
     }
-    for keyword in ["items", "not", "additionalProperties"] {
-        if schema[keyword].is_object() {
-            collect_unknown(&schema[keyword], names);
-        }
-    }
-    let lists = ["allOf", "anyOf", "oneOf"].iter().filter_map(|keyword| schema[*keyword].as_array());
-    lists.flatten().for_each(|schema| collect_unknown(schema, names));
-    schema["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(_, schema)| collect_unknown(schema, names));
 }
 
 /// Whether a string has a format; `None` if the format is unknown.

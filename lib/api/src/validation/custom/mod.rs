@@ -1,6 +1,7 @@
 //! Validation of CRDs and of custom resources: the counterpart of apiextensions-apiserver's validation packages.
 
 mod crd;
+mod crd_warnings;
 mod defaults;
 mod embedded;
 mod formats;
@@ -20,7 +21,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 pub(crate) use crd::validate_crd;
-pub(crate) use formats::unknown_formats;
+pub(crate) use crd_warnings::crd_warnings;
 
 use super::field::{ErrorList, FieldCursor, add, add_all};
 use super::formats::{dns_subdomain, qualified_name};
