@@ -28,13 +28,13 @@ mod generated {
     pub mod dra {
         include!("generated/k8s.io.kubelet.pkg.apis.dra.v1.rs");
     }
-    pub mod dra_health {
+    pub mod v1alpha1 {
         include!("generated/v1alpha1.rs");
     }
     pub mod plugin_registration {
         include!("generated/pluginregistration.rs");
     }
-    pub mod pod_resources {
+    pub mod v1 {
         include!("generated/v1.rs");
     }
     pub mod node_groups {
@@ -60,8 +60,6 @@ pub use generated::csi;
 pub use generated::device_plugin;
 /// The kubelet's calls to a DRA driver, v1.
 pub use generated::dra;
-/// The health of a DRA driver's devices, v1alpha1.
-pub use generated::dra_health;
 /// Services and requests of the etcd v3 API.
 pub use generated::etcdserverpb as etcd;
 /// KMS v2 plugins for encryption at rest.
@@ -72,9 +70,15 @@ pub use generated::mvccpb as kv;
 pub use generated::node_groups;
 /// Registration of plugins with the kubelet.
 pub use generated::plugin_registration;
-/// The kubelet's pod-resources API v1.
-pub use generated::pod_resources;
 /// The Container Runtime Interface v1.
 pub use generated::runtime as cri;
+/// The kubelet's pod-resources API v1.
+pub use generated::v1 as pod_resources;
+/// The health of a DRA driver's devices, v1, with the messages of [`dra_health`].
+pub use generated::v1 as dra_health_v1;
+/// The health of a DRA driver's devices, v1alpha1.
+pub use generated::v1alpha1 as dra_health;
+/// The kubelet's pods API v1alpha1.
+pub use generated::v1alpha1 as pods;
 /// The Kubernetes API as gRPC: see `windlass.proto`.
 pub use generated::windlass;
