@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use deploy::cluster::record::Cluster;
-use deploy::config::BuiltIn;
+use deploy::config::{BuiltIn, ClusterConfig};
 use deploy::files;
 use deploy::machine::{Machine, PKI};
 use deploy::node::supervisor::Supervisor;
@@ -55,6 +55,7 @@ pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
 pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Host> {
     let keys = Keys::create(&lab.directory.join("pki"))?;
     let mut config = lab.cluster_config();
+    config.keep_release_of(&ClusterConfig::default());
     // API servers of the first release may still run, and could not read encrypted Secrets.
     config.disable.insert(BuiltIn::SecretsEncryption);
     let secondary_address = lab.addresses(machine).take(config.service_ranges.len()).nth(1);

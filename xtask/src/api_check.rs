@@ -43,6 +43,10 @@ pub(crate) fn run(root: &Path, args: &ApiCheckArgs) -> Result<()> {
     let lock = File::create(check.cache.join("lock"))?;
     lock.try_lock().context("another api-check is running")?;
 
+    if args.packages.is_empty() || args.packages.iter().any(|package| package == "windlass-client") {
+        check.build_frozen_program()?;
+    }
+
     let baseline = check.baseline()?;
     let released = serde_json::from_slice(&fs::read(baseline.join("libraries.json"))?)?;
     let selected = select(released, &libraries(root)?, &args.packages)?;
@@ -79,6 +83,28 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
+    /// Checks the manual's program in a workspace of its own, where its features meet ours as a user's do.
+    fn build_frozen_program(&self) -> Result<()> {
+        let manual = fs::read_to_string(self.root.join("docs/develop/client.md"))?;
+        let block = |language: &str| manual.split(&format!("```{language}\n")).nth(1)?.split("```").next();
+        let (dependencies, source) = block("toml").zip(block("rust")).context("client.md has no program")?;
+        let dependencies = dependencies.replace("../windlass", &self.root.to_string_lossy());
+
+        let directory = self.cache.join("program");
+        fs::create_dir_all(directory.join("src"))?;
+        let package = "[workspace]\n[package]\nname = \"program\"\nedition = \"2024\"\n";
+        fs::write(directory.join("Cargo.toml"), format!("{package}{dependencies}"))?;
+        fs::write(directory.join("src/main.rs"), source)?;
+        fs::copy(self.root.join("Cargo.lock"), directory.join("Cargo.lock"))?;
+
+        let mut cargo = crate::cargo_command(&directory, "check");
+        ensure!(
+            cargo.arg("--target-dir").arg(&self.target).status()?.success(),
+            "the manual's program does not build"
+        );
+        Ok(())
+    }
+
     /// Returns the directory of the release's JSON files, which are made once for each version of Rust.
     fn baseline(&self) -> Result<PathBuf> {
         let directory = self.cache.join(format!("{BASELINE:.8}-rust-{}", crate::rustc_version(self.root)?));

@@ -35,7 +35,10 @@ pub(super) fn run(
     })?;
     let running = host.config();
     let wanted = change(lab, &running, config, args.node_monitor_grace_period);
-    if wanted != running || pending.exists() {
+    // The node gets the file as the user wrote it, since only there 1.36 differs from an absent release.
+    let mut effective = wanted.clone();
+    effective.keep_release_of(&running);
+    if effective != running || pending.exists() {
         progress.show("Applying the configuration");
         files::write_secret(&pending, wanted.to_yaml()?)?;
         let command = format!("config apply --all --timeout={} {PENDING}", args.timeout);

@@ -13,6 +13,7 @@ pub mod previous_release;
 pub mod record;
 pub mod reserved;
 pub(crate) mod revocations;
+pub(crate) mod served_release;
 pub mod shared_keys;
 mod storage_class;
 pub mod token;

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use super::NAMESPACE;
+use super::served_release::Raise;
 pub use crate::compat::cluster::Cluster;
 use crate::config::ClusterConfig;
 use crate::format::Format;
@@ -42,6 +43,9 @@ pub(crate) struct ClusterRecord {
     /// The generation of defaults that the cluster was created with; 0 before release 0.3.0.
     #[serde(default)]
     pub defaults: u32,
+    /// Present once the cluster serves a later Kubernetes release than it was created with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raise: Option<Raise>,
 }
 
 impl ClusterRecord {
@@ -119,7 +123,10 @@ impl ClusterRecord {
     pub(crate) async fn update(client: &Client, change: impl Fn(&mut Self) -> Result<()>) -> Result<Self> {
         let change = |data: &mut Data| {
             let mut cluster = Self::from_data(data)?;
+            let release = cluster.config.release();
             change(&mut cluster)?;
+            // A rollout that fails stores the earlier configuration again, but the API may have later objects by then.
+            cluster.config.set_release(release.max(cluster.config.release()));
             data.insert(ENTRY.to_owned(), ByteString(cluster.encode()?.into()));
             Ok(())
         };

@@ -9,7 +9,7 @@ use client::{ListOptions, Object};
 use k8s_openapi::api::core::v1::Node;
 
 use super::model::{observe, quorum};
-use super::setup;
+use super::{raise, setup};
 use crate::cluster;
 use crate::cluster::record::ClusterRecord;
 use crate::commands::fleet::{self, FleetArgs};
@@ -63,7 +63,7 @@ pub async fn run(command: ConfigCommand) -> Result<()> {
             }
             let _lock = node::lock()?;
             let mut host = if config.is_some() { Host::open_store_member()? } else { Host::open()? };
-            apply(&mut host, config.as_ref(), &mut Progress::new(timeout)).await?;
+            apply(&mut host, config.clone(), &mut Progress::new(timeout)).await?;
             println!("{} runs with the cluster's configuration.", host.machine.name);
             if config.is_some() {
                 suggest!(
@@ -76,7 +76,8 @@ pub async fn run(command: ConfigCommand) -> Result<()> {
 }
 
 /// Applies the configuration to this host. A new one is stored in the cluster only after the host has come up with it.
-async fn apply(host: &mut Host, new: Option<&ClusterConfig>, progress: &mut Progress) -> Result<()> {
+/// A higher Kubernetes release is the exception: see [`raise`].
+async fn apply(host: &mut Host, mut new: Option<ClusterConfig>, progress: &mut Progress) -> Result<()> {
     let client = match host.connect().await {
         // An earlier run may have been killed with this host's servers down. Its copy has the last good configuration.
         Err(_) if host.machine.control_plane && !host.settings.witness => {
@@ -89,10 +90,12 @@ async fn apply(host: &mut Host, new: Option<&ClusterConfig>, progress: &mut Prog
     };
     host.cluster = ClusterRecord::fetch(&client).await?;
     setup::ensure_still_member(host, &host.cluster)?;
-    let before = host.clone();
+    new.iter_mut().for_each(|config| config.keep_release_of(&host.cluster.config));
+    let new = new.as_ref();
+    let mut before = host.clone();
     let had_proxy = host.supervisor.observe()?.iter().any(|one| one.name == Component::Proxy.name());
     if let Some(config) = new {
-        config.validate_change(&host.cluster.config)?;
+        host.cluster.validate_change(config)?;
         fleet::ensure_hosts_can_read(host, config).await?;
         host.cluster.config = config.clone();
         if config.has_wireguard() != before.cluster.config.has_wireguard() {
@@ -112,6 +115,10 @@ async fn apply(host: &mut Host, new: Option<&ClusterConfig>, progress: &mut Prog
         quorum::ensure_can_restart(&observe::control_planes(host).await, &host.machine.name)?;
     }
     super::store::quota::apply_during_alarm(host, &before, progress).await?;
+    if host.cluster.config.release() > before.cluster.config.release() {
+        raise::commit(&mut before, host.cluster.config.release(), progress).await?;
+        host.cluster.raise.clone_from(&before.cluster.raise);
+    }
     if host.machine.control_plane {
         // First, because the new administrator certificates need this binding.
         cluster::bind_admins(&client, &host.cluster.config).await?;

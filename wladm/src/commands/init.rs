@@ -50,7 +50,8 @@ pub async fn run(args: InitArgs) -> Result<()> {
                 "this host has joined a cluster or restored one: `wladm status` checks it. To create another cluster \
                  here, `wladm reset` must first delete this host's pods, keys and store data"
             );
-            let config = config.map(|file| file.beside(&host.cluster.config)).transpose()?;
+            let mut config = config.map(|file| file.beside(&host.cluster.config)).transpose()?;
+            config.iter_mut().for_each(|config| config.keep_release_of(&host.cluster.config));
             ensure!(
                 config.is_none_or(|config| config.is_source_of(&host.cluster.config)),
                 "this host has a cluster with another configuration: `wladm config apply` changes it"
@@ -92,6 +93,8 @@ pub(super) fn plan(config: Option<ConfigFile>, args: &HostArgs, progress: &mut P
     }
     let cluster = ClusterRecord { config, defaults: CURRENT_DEFAULTS, ..ClusterRecord::default() };
     let mut host = args.describe(cluster, true, None)?;
+    host.cluster.config.default_release(node::services::latest_release(&host));
+    host.cluster.config.validate_release_flags()?;
     host.cluster.control_planes = vec![host.machine.clone()];
     host.store = Some(StoreStart::new_cluster(&host.cluster.control_planes));
     args.examine(&host)?.report(progress)?;

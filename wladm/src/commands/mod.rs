@@ -19,6 +19,7 @@ mod model;
 pub mod node;
 pub mod preflight;
 mod prompt;
+mod raise;
 pub mod reset;
 pub mod setup;
 pub mod status;

@@ -96,6 +96,9 @@ impl StatusArgs {
             eprintln!("Warning: {}", adapt(&warning));
         }
         preflight::directories_at_risk(&host).iter().for_each(|risk| eprintln!("Warning: {}", adapt(risk)));
+        if let Some(warning) = host.cluster.end_of_life_warning(jiff::Timestamp::now()) {
+            eprintln!("Warning: {warning}");
+        }
         host.cluster.config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
         ensure!(faults.is_empty(), "unhealthy:{}{}", bullets(&faults), host.supervisor.diagnosis());
         Ok(())
@@ -159,6 +162,7 @@ fn to_json(
     });
     json!({
         "cluster": view.record.config.name,
+        "kubernetesVersion": view.record.config.release().name(),
         "host": member.name,
         "healthy": differences.iter().all(|one| one.severity == Severity::Drift),
         "differences": differences,

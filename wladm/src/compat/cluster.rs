@@ -40,6 +40,7 @@ impl Cluster {
             witnesses: self.witnesses,
             ca: self.ca,
             defaults: self.defaults,
+            raise: stored.raise,
         }
     }
 }

@@ -10,8 +10,12 @@ use crate::config::ClusterConfig;
 use crate::node::host::Host as Model;
 
 /// One entry for each row of `config::new_fields`.
-const NEW_FIELDS: [&str; 3] =
-    ["podMTU: 1400", "virtualIP: '2001:db8::10'", "backup: {consistentCopies: true}"];
+const NEW_FIELDS: [&str; 4] = [
+    "kubernetesVersion: 1.37",
+    "podMTU: 1400",
+    "virtualIP: '2001:db8::10'",
+    "backup: {consistentCopies: true}",
+];
 
 fn config(fields: &str) -> ClusterConfig {
     serde_yaml::from_str(&format!("{{{fields}}}")).unwrap()

@@ -7,6 +7,7 @@ pub(crate) mod default_ranges;
 pub(crate) mod document;
 pub(crate) mod hardened;
 mod ingress;
+pub(crate) mod kubernetes_version;
 pub(crate) mod new_fields;
 mod proxy;
 mod registry;
@@ -47,6 +48,9 @@ pub struct ClusterConfig {
     pub kind: String,
     /// The cluster's name in kubeconfig files.
     pub name: String,
+    /// The Kubernetes release to serve. [`ClusterConfig::release`] reads it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kubernetes_version: Option<kubernetes_version::KubernetesVersion>,
     /// Not serialized when it is the default, as an earlier wladm rejects the field.
     #[serde(skip_serializing_if = "is_default")]
     pub profile: Profile,
@@ -366,6 +370,7 @@ impl Default for ClusterConfig {
             api_version: API_VERSION.to_owned(),
             kind: KIND.to_owned(),
             name: "windlass".to_owned(),
+            kubernetes_version: None,
             profile: Profile::Default,
             pod_ranges: vec![Text(default_ranges::IPV4.pods)],
             pod_network: PodNetwork::Auto,

@@ -15,7 +15,12 @@ pub(crate) struct NewField {
     is_set: fn(&ClusterConfig) -> bool,
 }
 
-const TABLE: [NewField; 4] = [
+const TABLE: [NewField; 5] = [
+    NewField {
+        name: "kubernetesVersion",
+        since: [0, 5, 0],
+        is_set: |config| config.kubernetes_version.is_some(),
+    },
     NewField {
         name: "backup.consistentCopies",
         since: [0, 5, 0],

@@ -23,6 +23,7 @@ impl ClusterConfig {
         ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
         ensure!(is_dns_name(&self.cluster_domain), "clusterDomain is not a lower-case DNS name");
         self.validate_ranges()?;
+        self.validate_release_flags()?;
         self.validate_pod_network()?;
         self.validate_pod_mtu()?;
         self.validate_scheduler_config()?;

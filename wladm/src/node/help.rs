@@ -21,6 +21,16 @@ impl FlagFilter {
         }
         flags
     }
+
+    /// Whether the binary has the flag for a Kubernetes release, and its help names that release.
+    pub(super) fn serves(&mut self, flag: (&'static str, String)) -> bool {
+        let Ok(help) = command::run(&self.binary.to_string_lossy(), &["--help"]) else { return true };
+        let is_served = lists(&help, &format!("--{}", flag.0)) && help.contains(&flag.1);
+        if !is_served {
+            self.dropped.push(flag);
+        }
+        is_served
+    }
 }
 
 /// Whether the binary lacks the flag or subcommand `name`; false if the binary does not run.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use api::Release;
 use defaults::port::{self, NODE_PORT_RANGE, RESERVED, WIREGUARD};
 
 use super::help::FlagFilter;
@@ -13,7 +14,7 @@ use super::supervisor::Supervisor;
 use super::{Condition, Service, hardened, ingress, store_user, wildcards};
 use crate::cluster::generations::Feature;
 pub use crate::compat::host::all;
-use crate::config::{BuiltIn, ClusterConfig, Component};
+use crate::config::{BuiltIn, ClusterConfig, Component, kubernetes_version};
 use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::pki::keys::ENCRYPTION;
 use crate::text::comma_separated;
@@ -105,6 +106,10 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
     if component == Component::Kubelet && Containerd::on(host).is_some() {
         after.push(Condition::Finished(PAUSE_IMAGE.to_owned()));
     }
+    flags.extend(release_flag(host, component).filter(|flag| {
+        // The API server must fail rather than serve another release. Another component may be upstream's.
+        component == Component::Apiserver || filter.serves(flag.clone())
+    }));
     let profile = hardened::flags(host, component);
     flags.retain(|(name, _)| profile.iter().all(|(other, _)| other != name));
     flags.extend(profile);
@@ -122,6 +127,20 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
     }
     wildcards::apply(host, component, &mut arguments);
     (Service { after, ..service(component.name(), &filter.binary, arguments) }, filter.dropped.clone())
+}
+
+/// The flag that selects the cluster's Kubernetes release, unless the component serves it by default.
+pub(super) fn release_flag(host: &Host, component: Component) -> Option<(&'static str, String)> {
+    let release = host.cluster.config.release();
+    let has_flag = !matches!(component, Component::Store | Component::Ingress);
+    (has_flag && release != Release::DEFAULT).then(|| (kubernetes_version::FLAG, release.to_string()))
+}
+
+/// The release for a new cluster: the latest, unless the host's API server is of an earlier Windlass or upstream's.
+pub(crate) fn latest_release(host: &Host) -> Release {
+    let mut filter = FlagFilter { binary: host.binaries.binary(Component::Apiserver), dropped: Flags::new() };
+    let is_served = filter.serves((kubernetes_version::FLAG, Release::LATEST.to_string()));
+    if is_served { Release::LATEST } else { Release::DEFAULT }
 }
 
 /// A flag on a command line; an empty value makes it a switch.
@@ -512,6 +531,21 @@ mod tests {
             (host.cluster.defaults, host.cluster.config) = (defaults, serde_yaml::from_str(fields).unwrap());
             assert_eq!(!node_load_balancer(&host).is_empty(), expected, "{defaults} {fields}");
         }
+    }
+
+    #[test]
+    fn only_a_raised_cluster_passes_its_release() {
+        let mut host = Host::example(Path::new("/"));
+        let flagged = |host: &Host| {
+            let has_flag = |one: &Component| {
+                component(host, *one).arguments.iter().any(|flag| flag.starts_with("--emulated-version"))
+            };
+            Vec::from_iter(Component::ALL.into_iter().filter(has_flag))
+        };
+        assert_eq!(flagged(&host), []);
+
+        host.cluster.config.set_release(Release::V1_37);
+        assert_eq!(flagged(&host), Component::ALL[1..]);
     }
 
     #[test]

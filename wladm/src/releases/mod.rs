@@ -16,11 +16,11 @@ pub(crate) fn is_pending(host: &Host) -> Result<bool> {
     Ok(Journal::open(host)?.pending.is_some())
 }
 
-/// Fails if the release of `wladm` cannot read the configuration of `host`, and names the fields to remove.
+/// Fails if the release of `wladm` cannot run the cluster of `host`, and says what is in the way.
 pub(crate) fn ensure_reads_config(host: &Host, wladm: &Path) -> Result<()> {
     // A binary that does not run here is reported by the checks that follow.
     let Ok(version) = crate::command::run(&wladm.to_string_lossy(), &["--version"]) else { return Ok(()) };
-    host.cluster.config.ensure_readable_by(&release::version(&version))
+    host.cluster.ensure_served_by(&release::version(&version))
 }
 
 /// Fails if `host` has no release to return to, or has volumes that this release cannot mount.

@@ -16,3 +16,11 @@ fn the_manual_shows_the_program_that_compiles() {
     let (_comment, program) = include_str!("controller.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../../../docs/develop/client.md").contains(program));
 }
+
+/// A program can enable only one version of k8s-openapi, so ours must stay the one that released programs name.
+#[test]
+fn the_workspace_enables_the_released_version_of_k8s_openapi() {
+    let workspace = include_str!("../../../../Cargo.toml");
+    let dependency = workspace.lines().find(|line| line.starts_with("k8s-openapi ")).unwrap();
+    assert!(dependency.contains(r#"version = "0.29""#) && dependency.contains(r#"features = ["v1_36"]"#));
+}

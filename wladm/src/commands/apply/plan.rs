@@ -146,7 +146,8 @@ fn ensure_skipped_can_follow(file: &ClusterFile, observed: &Observed) -> Result<
 
     // The other hosts are upgraded before this step.
     let is_skipped = |name: &str| file.host(name).is_none() || observed.is_unreachable(name);
-    file.config.ensure_hosts_can_read(stored, view.releases().filter(|(name, _)| is_skipped(name)))?;
+    file.config_beside(stored)
+        .ensure_hosts_can_read(stored, view.releases().filter(|(name, _)| is_skipped(name)))?;
 
     for (name, node) in &view.nodes {
         let is_unlisted = file.host(name).is_none();

@@ -39,7 +39,17 @@ pub(super) fn of(step: &Step<'_>, file: &ClusterFile, observed: &Observed) -> Ve
         }
         Change::Join | Change::Rejoin => [machine, settings(storage), settings(runtime)].concat(),
         Change::StartOver | Change::Reset | Change::Promote | Change::Demote => machine,
-        Change::Configure(_) => config(&stored, &spec::config_before_joins(file, observed)),
+        Change::Configure(_) => {
+            let wanted = spec::config_before_joins(file, observed);
+            let mut lines = config(&stored, &wanted);
+            if wanted.release() > stored.release() {
+                lines.push(format!(
+                    "Takes a backup, and raises Kubernetes to {}. This is FINAL.",
+                    wanted.release()
+                ));
+            }
+            lines
+        }
         Change::MoveIngress => {
             config(&spec::config_before_joins(file, observed), &spec::config(file, observed))
         }

@@ -28,6 +28,7 @@ use crate::orders::action::{Action, Running};
 use crate::orders::staging::Source;
 use crate::orders::transfer;
 use crate::progress::Timeout;
+use crate::suggestion::suggest;
 
 /// The configuration from before a rollout that stopped at a worker.
 const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
@@ -111,8 +112,9 @@ pub(crate) async fn roll_back(args: &FleetArgs, timeout: Timeout) -> Result<()> 
 pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, timeout: Timeout) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
     let stored = coordinator.host.cluster.config.clone();
-    let to = new.unwrap_or_else(|| stored.clone());
-    to.validate_change(&stored)?;
+    let mut to = new.unwrap_or_else(|| stored.clone());
+    to.keep_release_of(&stored);
+    coordinator.host.cluster.validate_change(&to)?;
     ensure_hosts_can_read(&coordinator.host, &to).await?;
 
     // `wladm apply` has made this check, and also knows the hosts that have yet to join.
@@ -133,11 +135,18 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, time
             return coordinator.close(&summary, "configured").await;
         }
     }
-    let journal = Journal::resume_or_begin(Journal::find(&coordinator.host)?, stored, to);
+    let is_raise = to.release() > stored.release();
+    let mut journal = Journal::resume_or_begin(Journal::find(&coordinator.host)?, stored, to);
     journal.save(&coordinator.host)?;
 
     let action = |config: &ClusterConfig| Action::Configure { config: Some(Box::new(config.clone())) };
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
+    if let Some(record) = raised_record(&coordinator.host, &journal).await {
+        journal.from.set_release(record.config.release());
+        if is_raise {
+            suggest!("{}", super::raise::summary(&record));
+        }
+    }
     // No host could test the new pod network on its own turn.
     let is_complete = summary.failure.is_none() && summary.skipped.is_empty() && args.skip.is_empty();
     let mut has_failed = summary.has_begun && summary.failure.is_some() || summary.has_failed_worker;
@@ -177,6 +186,15 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, time
     }
     Journal::close(&coordinator.host)?;
     coordinator.close(&summary, "configured").await
+}
+
+/// The stored record, if the rollout has raised its release. No way back lowers that again.
+async fn raised_record(host: &Host, journal: &Journal) -> Option<ClusterRecord> {
+    if journal.to.release() == journal.from.release() {
+        return None;
+    }
+    let record = ClusterRecord::fetch(&host.connect().await.ok()?).await.ok()?;
+    (record.config.release() > journal.from.release()).then_some(record)
 }
 
 /// Fails if `new` adds a field to the configuration of `host` that another host's release cannot read.

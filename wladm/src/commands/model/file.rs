@@ -80,12 +80,13 @@ impl ClusterFile {
             .with_context(|| format!("cannot use {}", path.display()))
     }
 
-    /// The file's configuration, with the default ranges of `stored` in place of omitted ones.
+    /// The file's configuration, with the release and the default ranges of `stored` in place of omitted ones.
     pub(crate) fn config_beside(&self, stored: &ClusterConfig) -> ClusterConfig {
         let mut config = self.config.clone();
         if self.omits_ranges {
             config.adopt_default_ranges(stored);
         }
+        config.keep_release_of(stored);
         config
     }
 

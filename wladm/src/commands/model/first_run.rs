@@ -150,7 +150,7 @@ pub(super) fn start_over(file: &ClusterFile, observed: &Observed) -> Option<Vec<
                     || member.settings != host.settings()
                     || member.control_plane != host.has_store())
     };
-    let is_needed = wanted.validate_change(stored).is_err() || members.iter().any(cannot_follow);
+    let is_needed = view.record.validate_change(&wanted).is_err() || members.iter().any(cannot_follow);
     let is_whole = view
         .nodes
         .keys()

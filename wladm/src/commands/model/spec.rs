@@ -105,8 +105,9 @@ pub(super) fn differences(file: &ClusterFile, observed: &Observed) -> Vec<Differ
              `wladm reset` on its hosts",
         ));
     }
-    let Some(stored) = observed.cluster.as_ref().map(|view| &view.record.config) else { return found };
-    if let Err(error) = file.config_beside(stored).validate_change(stored) {
+    let Some(record) = observed.cluster.as_ref().map(|view| &view.record) else { return found };
+    let stored = &record.config;
+    if let Err(error) = record.validate_change(&file.config_beside(stored)) {
         found.push(conflict(
             "FixedSetting",
             format!("config: {error:#}"),

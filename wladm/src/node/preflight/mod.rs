@@ -195,6 +195,9 @@ pub(crate) fn binaries(host: &Host, redact: fn(&str) -> String) -> Problems {
         let mut profile = hardened::flags(host, component);
         profile.retain(|(name, _)| config.extra_flag(component, name).is_none());
         flags.extend(profile.into_iter().map(services::argument));
+        if component == Component::Apiserver {
+            flags.extend(services::release_flag(host, component).map(services::argument));
+        }
         if component == Component::ControllerManager {
             flags.extend(super::acme::zones(config).map(|zones| format!("--acme-zones={zones}")));
             flags.extend(
