@@ -5,6 +5,7 @@
 //! - `cache`, `node`: nodes and their pods
 //! - `framework`, `plugins`, `extenders`: filters and scores
 //! - `preemption`, `devices`: victims and device allocation
+//! - `live`: updates that keep unknown fields
 //! - `config`, `profile`: KubeSchedulerConfiguration
 //! - `autoscaler`: scales node groups with the same filters
 
@@ -15,6 +16,7 @@ mod devices;
 mod extenders;
 mod framework;
 mod groups;
+mod live;
 mod metrics;
 mod node;
 mod plugins;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::Gate;
 use k8s_openapi::api::core::v1::{NodeAffinity, TopologySpreadConstraint};
+use tracing::warn;
 
 use crate::extenders::Extenders;
 
@@ -29,16 +31,20 @@ pub(crate) const FILTERS: [&str; 14] = [
 ];
 
 /// The plugins that score nodes, with their default weights.
-pub(crate) const SCORES: [(&str, i64); 8] = [
+pub(crate) const SCORES: [(&str, i64); 9] = [
     ("TaintToleration", 3),
     ("NodeAffinity", 2),
     ("NodeResourcesFit", 1),
+    ("VolumeBinding", 1),
     ("PodTopologySpread", 2),
     ("InterPodAffinity", 2),
     ("DynamicResources", 2),
     ("NodeResourcesBalancedAllocation", 1),
     ("ImageLocality", 1),
 ];
+
+/// The default `shape` of VolumeBinding, which prefers the node with the most free storage.
+const STORAGE_SHAPE: [(i64, i64); 2] = [(0, 10), (100, 0)];
 
 /// The profiles, and the queue and extenders that they share.
 #[derive(Clone, Debug)]
@@ -97,6 +103,8 @@ pub(crate) struct Profile {
     /// Preemption chooses among this share of the nodes, but at least among so many.
     pub(crate) min_candidate_nodes_percentage: usize,
     pub(crate) min_candidate_nodes_absolute: usize,
+    /// The scores of storage utilization, in the form of [`Strategy::RequestedToCapacityRatio`].
+    pub(crate) storage_shape: Vec<(i64, i64)>,
     /// How long a pod's volumes may take to be made, and its devices to become ready.
     pub(crate) volume_timeout: Duration,
     pub(crate) device_timeout: Duration,
@@ -104,6 +112,19 @@ pub(crate) struct Profile {
     pub(crate) places_groups: bool,
     /// How long a group waits at the permit stage, and stays partial before it may evict another or be evicted.
     pub(crate) group_timeout: Duration,
+}
+
+impl Profile {
+    /// Warns of settings whose gate is off. The file is read before the release and the gates are known.
+    pub(crate) fn warn_of_gated_settings(&self) {
+        let has_weight = self.scores.get("VolumeBinding").is_some_and(|weight| *weight > 1);
+        if !Gate::StorageCapacityScoring.is_enabled() && (has_weight || self.storage_shape != STORAGE_SHAPE) {
+            warn!(
+                profile = self.name,
+                "--config: VolumeBinding's shape and weight have no effect: the feature gate StorageCapacityScoring is off"
+            );
+        }
+    }
 }
 
 impl Default for Profile {
@@ -126,6 +147,7 @@ impl Default for Profile {
             ignores_preferred_terms_of_existing_pods: false,
             min_candidate_nodes_percentage: 10,
             min_candidate_nodes_absolute: 100,
+            storage_shape: STORAGE_SHAPE.into(),
             volume_timeout: Duration::from_secs(600),
             device_timeout: Duration::from_secs(600),
             places_groups: true,

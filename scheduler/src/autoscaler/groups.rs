@@ -11,6 +11,7 @@ use process::Backoff;
 
 use super::args::AutoscalerArgs;
 use super::taints::{self, TaintState};
+use crate::cache::Volumes;
 use crate::node::NodeInfo;
 
 /// After so long without a failure, a group's back-off starts afresh.
@@ -89,6 +90,7 @@ impl GroupHistory {
         &mut self,
         observed: &ProviderGroup,
         nodes: &BTreeMap<&str, &Arc<NodeInfo>>,
+        volumes: &Volumes,
         is_deleted: impl Fn(&str) -> bool,
         now: Instant,
     ) -> Readiness {
@@ -104,8 +106,8 @@ impl GroupHistory {
                 known.unwrap_or_else(|| (!node.is_some_and(|node| is_old(node, limit))).then_some(now));
             let is_overdue = since.is_some_and(|since| now - since > limit);
             match (node, state) {
-                (Some(node), _) if since.is_none() || is_overdue || self.has_started(node) => {
-                    readiness.has_timed_out |= is_overdue && !self.has_started(node);
+                (Some(node), _) if since.is_none() || is_overdue || self.has_started(node, volumes) => {
+                    readiness.has_timed_out |= is_overdue && !self.has_started(node, volumes);
                     readiness.nodes.push(Arc::clone(node));
                     since = None;
                 }
@@ -143,13 +145,14 @@ impl GroupHistory {
         readiness
     }
 
-    /// Device plugins register after a node is ready. Until they have, its pods would ask for another node.
-    fn has_started(&self, node: &NodeInfo) -> bool {
+    /// Device plugins and CSI drivers register after a node is ready. Until they have, its pods would ask for another node.
+    fn has_started(&self, node: &NodeInfo, volumes: &Volumes) -> bool {
         let model = self.model.as_ref().or(self.template.as_ref());
         let mut expected = model.into_iter().flat_map(|model| &model.allocatable().extended);
         let offers = |name: &str| node.allocatable().extended.get(name).is_some_and(|amount| *amount > 0);
         taints::is_usable(node.object())
             && expected.all(|(name, amount)| !name.contains('/') || *amount == 0 || offers(name))
+            && model.is_none_or(|model| volumes.has_drivers_of(node.name(), model.name()))
     }
 
     /// A lost machine that has not been reported, and whether a scale-up has timed out otherwise. Each counts once,

@@ -47,7 +47,7 @@ impl Autoscaler {
 
         let nodes = snapshot.nodes.clone();
         self.reconcile_removals(&nodes, &observed, is_complete, now).await;
-        let groups = self.classify(observed, &nodes, now);
+        let groups = self.classify(observed, &snapshot, now);
         let starting: BTreeSet<_> =
             groups.iter().flat_map(|group| group.readiness.starting.clone()).collect();
         let is_down = |node: &&Arc<NodeInfo>| {
@@ -124,14 +124,15 @@ impl Autoscaler {
     fn classify(
         &mut self,
         observed: Vec<ProviderGroup>,
-        nodes: &[Arc<NodeInfo>],
+        snapshot: &Cluster,
         now: Instant,
     ) -> Vec<ScannedGroup> {
-        let nodes = by_provider_id(nodes);
+        let nodes = by_provider_id(&snapshot.nodes);
         let is_deleted = |id: &str| self.removals.values().any(|one| one.is_deleted && one.provider_id == id);
         let classify = |observed: ProviderGroup| {
             let history = self.histories.entry(observed.group.id.clone()).or_default();
-            ScannedGroup { readiness: history.readiness(&observed, &nodes, is_deleted, now), observed }
+            let readiness = history.readiness(&observed, &nodes, &snapshot.volumes, is_deleted, now);
+            ScannedGroup { readiness, observed }
         };
         observed.into_iter().map(classify).collect()
     }
@@ -211,7 +212,7 @@ impl Autoscaler {
     }
 
     async fn set_taint(&self, name: &str, uid: &str, wanted: TaintState) {
-        if let Err(error) = taints::set(&self.client.api(), name, uid, wanted).await {
+        if let Err(error) = taints::set(&self.client, name, uid, wanted).await {
             warn!(node = name, %error, "cannot change the node's taints; the next scan tries again");
         }
     }

@@ -1,11 +1,13 @@
 //! The autoscaler's two taints. Each scan makes them what its state says, so none outlives its reason or a restart.
 
-use client::{Api, Error, Key, Object, PatchKind};
+use client::{Client, Error, Key, Object, PatchKind};
 use cloud::instances::UNINITIALIZED_TAINT;
 use cloud::node_groups::TO_BE_DELETED_TAINT;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use serde_json::json;
+
+use crate::live::{Live, items};
 
 const CANDIDATE: &str = "DeletionCandidateOfClusterAutoscaler";
 
@@ -69,10 +71,15 @@ pub(super) fn is_uninitialized(node: &Node) -> bool {
 }
 
 /// Gives the node of this name and UID the mark, unless it is gone.
-pub(super) async fn set(nodes: &Api<Node>, name: &str, uid: &str, wanted: TaintState) -> Result<(), Error> {
+pub(super) async fn set(client: &Client, name: &str, uid: &str, wanted: TaintState) -> Result<(), Error> {
     let key = Key::new("", name);
-    let node = nodes.get(&key).await?;
-    let Some(node) = node.filter(|node| node.uid() == uid && mark(node) != wanted) else { return Ok(()) };
+    let live = Live::<Node>::get(client, &key).await?;
+    let Some(Live { object: node, mut json }) =
+        live.filter(|live| live.object.uid() == uid && mark(&live.object) != wanted)
+    else {
+        return Ok(());
+    };
+
     let own = match wanted {
         TaintState::None => None,
         TaintState::Candidate => Some((CANDIDATE, "PreferNoSchedule")),
@@ -80,14 +87,13 @@ pub(super) async fn set(nodes: &Api<Node>, name: &str, uid: &str, wanted: TaintS
     };
     let value = Timestamp::now().as_second().to_string();
     let own = own.map(|(key, effect)| json!({"key": key, "value": value, "effect": effect}));
-    let all: Vec<_> = of(&node)
-        .iter()
-        .filter(|taint| !is_autoscaler_taint(taint))
-        .map(|taint| json!(taint))
-        .chain(own)
-        .collect();
+    let all = items(&mut json["spec"]["taints"]);
+    all.retain(|taint| taint["key"] != TO_BE_DELETED_TAINT && taint["key"] != CANDIDATE);
+    all.extend(own);
+
     let metadata = json!({"uid": uid, "resourceVersion": node.metadata.resource_version});
-    nodes
+    client
+        .api::<Node>()
         .patch(&key, PatchKind::Merge, &json!({"metadata": metadata, "spec": {"taints": all}}))
         .await
         .map(drop)

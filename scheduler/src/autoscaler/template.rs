@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::pods;
 use super::simulation::Simulation;
 use super::taints;
-use crate::node::{NodeInfo, PodInfo};
+use crate::node::{NodeInfo, NodeProperties, PodInfo};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -88,7 +88,13 @@ pub(super) fn sibling(node: &Node, name: &str) -> Node {
 pub(super) fn add_node(simulation: &mut Simulation<'_>, model: &NodeInfo, daemons: &[Arc<PodInfo>]) {
     let index = simulation.len();
     // No real node has a name with a space.
-    let mut node = NodeInfo::new(Arc::new(sibling(model.object(), &format!("template {index}"))));
+    let mut properties = NodeProperties::new(Arc::new(sibling(model.object(), &format!("template {index}"))));
+    // Without a node to go by, the new one is assumed to get every CSI driver.
+    let cluster = &simulation.snapshot;
+    let has_known_drivers = cluster.volumes.scales_limits && cluster.node(model.name()).is_some();
+    properties.csi_node = has_known_drivers.then(|| model.properties.name.clone());
+
+    let mut node = NodeInfo::of(properties);
     model.pods.iter().filter(|pod| pods::is_mirror(pod.object())).for_each(|pod| node.add(pod.clone()));
     simulation.add(node);
     for daemon in daemons {

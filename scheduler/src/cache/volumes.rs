@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::Gate;
 use client::{Cache, Index, Key, Object};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
@@ -24,6 +25,8 @@ pub(crate) struct Volumes {
     pub(crate) attachments: Index<VolumeAttachment>,
     /// CSIStorageCapacities by storage class.
     pub(crate) capacities: Index<CSIStorageCapacity>,
+    /// Whether the gate VolumeLimitScaling is on.
+    pub(crate) scales_limits: bool,
 }
 
 impl Volumes {
@@ -53,7 +56,27 @@ impl Volumes {
             all_attachments,
             attachments,
             capacities,
+            scales_limits: Gate::VolumeLimitScaling.is_enabled(),
         }
+    }
+
+    /// Whether the driver's volumes keep a pod off the nodes that lack the driver (KEP-5030).
+    pub(crate) fn is_required(&self, driver: &str) -> bool {
+        let opts_in = |driver: Arc<CSIDriver>| driver.spec.prevent_pod_scheduling_if_missing == Some(true);
+        self.scales_limits && self.drivers.get(&Key::new("", driver)).is_some_and(opts_in)
+    }
+
+    /// Whether the node's CSINode lists the driver.
+    pub(crate) fn has_driver(&self, node: &str, driver: &str) -> bool {
+        let csi_node = self.csi_nodes.get(&Key::new("", node));
+        csi_node.is_some_and(|csi_node| csi_node.spec.drivers.iter().any(|listed| listed.name == driver))
+    }
+
+    /// Whether the node has each required driver that the node `model` has.
+    pub(crate) fn has_drivers_of(&self, node: &str, model: &str) -> bool {
+        let Some(csi_node) = self.csi_nodes.get(&Key::new("", model)) else { return true };
+        let mut required = csi_node.spec.drivers.iter().filter(|driver| self.is_required(&driver.name));
+        required.all(|driver| self.has_driver(node, &driver.name))
     }
 
     /// Fails if an API is not served whose absence would lift a limit. A missing class or capacity only rejects nodes.

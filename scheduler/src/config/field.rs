@@ -155,6 +155,14 @@ impl<'a> Field<'a> {
         self.warn(&format!("has no effect: {why}"));
     }
 
+    /// Returns the errors of `read` instead of reporting them.
+    pub(super) fn try_read<T>(&self, read: impl FnOnce(&Field<'_>) -> T) -> Result<T, String> {
+        let report = Report::default();
+        let value = read(&Field { value: self.value, path: self.path.clone(), report: &report });
+        let errors = report.errors.take();
+        if errors.is_empty() { Ok(value) } else { Err(errors.join("; ")) }
+    }
+
     pub(super) fn warn(&self, text: &str) {
         self.report.warnings.borrow_mut().push(format!("{} {text}", self.path));
     }

@@ -203,8 +203,14 @@ fn shape(list: &Field<'_>) -> Vec<(i64, i64)> {
 
 fn volume_binding(args: &Field<'_>, profile: &mut Profile) {
     profile.volume_timeout = args.get("bindTimeoutSeconds").seconds(0).unwrap_or(profile.volume_timeout);
-    if !args.get("shape").items().is_empty() {
-        args.get("shape").no_effect("storage capacity is not scored");
+
+    let points = args.get("shape");
+    if !points.items().is_empty() {
+        // Any points are accepted at 1.36, so an error here would stop the scheduler of a cluster that is raised.
+        match points.try_read(shape) {
+            Ok(points) => profile.storage_shape = points,
+            Err(errors) => points.no_effect(&errors),
+        }
     }
 }
 

@@ -128,6 +128,7 @@ fn arguments_reach_the_profile() {
     assert_eq!(of("PodTopologySpread", constraint).default_constraints.unwrap()[0].max_skew, 2);
     assert_eq!(of("PodTopologySpread", "defaultingType: List").default_constraints, Some(Vec::new()));
     assert_eq!(of("InterPodAffinity", "hardPodAffinityWeight: 0").hard_pod_affinity_weight, 0);
+    assert_eq!(of("VolumeBinding", "shape: [{utilization: 50, score: 3}]").storage_shape, [(50, 3)]);
     assert_eq!(of("VolumeBinding", "bindTimeoutSeconds: 5").volume_timeout, Duration::from_secs(5));
     assert_eq!(of("DynamicResources", "bindingTimeout: 1m").device_timeout, Duration::from_secs(60));
     assert_eq!(of("Coscheduling", "permitWaitingTimeSeconds: 9").group_timeout, Duration::from_secs(9));
@@ -221,6 +222,7 @@ fn a_field_without_effect_is_named() {
         (with_plugins("multiPoint: {disabled: [{name: SchedulingGates}]}"), "no effect on SchedulingGates"),
         (with_args("Typo", ""), "profiles[0].pluginConfig[0] has no effect"),
         (with_args("NodeResourcesFit", "ignoredResources: [cpu]"), "args.ignoredResources[0] has no effect"),
+        (with_args("VolumeBinding", "shape: [{score: 11}]"), "args.shape has no effect: "),
         (with_args("DynamicResources", "filterTimeout: 10s"), "args.filterTimeout has no effect"),
         (
             "extenders: [{urlPrefix: 'https://a', bindVerb: b, enableHTTPS: true}]".to_owned(),

@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use api::Release;
 use api::quantity::{Notation, Quantity};
 use client::Object;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
@@ -45,7 +46,7 @@ pub(super) fn describe(
     chosen.dedup_by(|one, other| one.name == other.name);
     let devices = DeviceAllocationResult {
         results: non_empty(results.collect()),
-        config: non_empty(configuration(claim, &chosen)),
+        config: non_empty(configuration(claim, &chosen, Release::served())),
     };
     AllocationResult {
         devices: Some(devices),
@@ -76,7 +77,11 @@ fn share_id(claim: &ResourceClaim, index: usize) -> String {
 }
 
 /// The configuration of the classes, once each, then the claim's, which thus takes precedence.
-fn configuration(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAllocationConfiguration> {
+fn configuration(
+    claim: &ResourceClaim,
+    chosen: &[&Alternative],
+    release: Release,
+) -> Vec<DeviceAllocationConfiguration> {
     let mut all = Vec::new();
     for (index, alternative) in chosen.iter().enumerate() {
         let has_class = |other: &&&Alternative| other.class.name() == alternative.class.name();
@@ -100,6 +105,13 @@ fn configuration(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAl
                 requests: config.requests.clone(),
                 opaque: config.opaque.clone(),
             });
+        }
+    }
+
+    // No names stand for all requests.
+    if release >= Release::V1_37 {
+        for config in &mut all {
+            config.requests.take_if(|names| chosen.iter().all(|alternative| alternative.is_among(names)));
         }
     }
     all

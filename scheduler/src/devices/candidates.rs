@@ -2,20 +2,23 @@
 
 use std::collections::HashMap;
 
+use api::Release;
 use api::pod::Amounts;
 use api::quantity::Quantity;
 use client::Object;
-use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceTaint};
 
 use super::capacity::{consumption, has_capacity};
 use super::inventory::{DeviceUsage, Inventory};
 use super::pool::{CounterId, PoolId, PoolState, Slice};
 use super::request::{Alternative, PendingClaim};
 use super::search::{Failure, StepBudget};
+use super::taints::is_tolerated;
 use crate::node::NodeInfo;
 
 /// CEL cost that takes about as long as one step of the search.
 const COST_OF_A_STEP: u64 = 4;
+const MISSING_KEY_ADVICE: &str = ". consider using CEL optional chaining (.? followed by orValue()) or guarding the check with has() for optional fields";
 
 /// A device that the node can use.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +35,8 @@ pub(super) struct NodeDevices<'a> {
     pub(super) offers: Vec<AvailableDevice<'a>>,
     /// The usage of each offered device.
     pub(super) usage: Vec<DeviceUsage>,
+    /// The taints of each offered device, from its driver and from DeviceTaintRules.
+    taints: Vec<Vec<&'a DeviceTaint>>,
     /// What is left of the counters that the offers consume.
     pub(super) counters: HashMap<(&'a PoolId, &'a CounterId), Quantity>,
     /// Pools from which nothing may be taken for now.
@@ -46,7 +51,7 @@ pub(super) struct Candidate<'a> {
     pub(super) share: Option<Amounts>,
     /// For each constraint of the claim that applies, the device's attribute.
     pub(super) attributes: Vec<Option<&'a DeviceAttribute>>,
-    /// A selector failed on the device. That matters only if the search gets as far.
+    /// A selector or the rounding of capacity failed on the device. That matters only if the search gets as far.
     pub(super) error: Option<String>,
 }
 
@@ -78,8 +83,15 @@ impl<'a> NodeDevices<'a> {
                     *left = *left - *amount;
                 }
             }
+            let (driver, pool_name) = &slice.pool;
+            let rules = inventory.taint_rules.for_pool(pool_name);
             for (index, device) in slice.devices().iter().enumerate() {
                 if slice.node_selection_of(device).includes(node) {
+                    let added = rules
+                        .iter()
+                        .copied()
+                        .filter_map(|rule| rule.taint_of(driver, pool_name, &device.name));
+                    supply.taints.push(device.taints.iter().flatten().chain(added).collect());
                     supply.offers.push(AvailableDevice { slice, index, device });
                     supply
                         .usage
@@ -141,22 +153,25 @@ impl<'a> NodeDevices<'a> {
                 continue;
             }
             let mut candidate = Candidate { offer: index, ..Candidate::default() };
-            match is_selected(alternative, offer, steps)? {
-                Ok(true) => {}
-                Ok(false) => continue,
+            let consumed = is_selected(alternative, offer, steps)?.and_then(|is_match| {
+                if is_match { consumed_by(wanted, alternative, offer.device) } else { Ok(None) }
+            });
+            let consumed = match consumed {
+                Ok(Some(consumed)) => consumed,
+                Ok(None) => continue,
                 Err(error) if wants_all => return Err(Failure::Error(error)),
                 Err(error) => {
                     candidates.push(Candidate { error: Some(error), ..candidate });
                     continue;
                 }
-            }
-            let Some(consumed) = consumption(offer.device, &alternative.capacity) else { continue };
+            };
             candidate.share = (offer.device.allow_multiple_allocations == Some(true)).then_some(consumed);
             matching += 1;
             let is_available = alternative.is_admin || self.is_free(&candidate);
+            let tolerates = |taint: &&DeviceTaint| is_tolerated(taint, alternative.tolerations.as_deref());
             let attributes = attributes(wanted, alternative, *offer);
             if let Some(attributes) =
-                attributes.filter(|_| is_available && alternative.tolerates(offer.device))
+                attributes.filter(|_| is_available && self.taints[index].iter().all(tolerates))
             {
                 candidates.push(Candidate { attributes, ..candidate });
             }
@@ -175,10 +190,31 @@ fn is_selected(
         let (is_match, cost) = selector.matches(&offer.slice.pool.0, offer.device, match_cache);
         steps.take(cost / COST_OF_A_STEP)?;
         if is_match != Ok(true) {
-            return Ok(is_match.map_err(|why| format!("{origin}: CEL runtime error: {why}")));
+            return Ok(is_match.map_err(|why| runtime_error(origin, offer, &why, Release::served())));
         }
     }
     Ok(Ok(true))
+}
+
+/// Describes a selector's failure in the words of the release.
+fn runtime_error(origin: &str, offer: &AvailableDevice<'_>, why: &str, release: Release) -> String {
+    if release < Release::V1_37 {
+        return format!("{origin}: CEL runtime error: {why}");
+    }
+
+    let (driver, pool) = &offer.slice.pool;
+    let advice = if why.contains("no such key:") { MISSING_KEY_ADVICE } else { "" };
+    format!("{origin} on device {driver}/{pool}/{}: CEL runtime error: {why}{advice}", offer.device.name)
+}
+
+/// The capacity that the alternative would consume of the device; `None` if the device has too little.
+fn consumed_by(
+    wanted: &PendingClaim,
+    alternative: &Alternative,
+    device: &Device,
+) -> Result<Option<Amounts>, String> {
+    consumption(device, &alternative.capacity, alternative.allows_fractions)
+        .map_err(|why| format!("claim {}, request {}: {why}", wanted.claim.key(), alternative.name))
 }
 
 /// `None` if the device lacks an attribute that a constraint needs.

@@ -8,6 +8,7 @@ use client::{Key, Object};
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceSlice};
 
 use super::pool::{Generation, NodeSelection, Pool, PoolId, Slice};
+use super::taints::TaintRules;
 use super::{allocation_of, is_same, results};
 use crate::node::NodeInfo;
 
@@ -82,6 +83,7 @@ pub(crate) struct Inventory {
     /// Slices by the node that they name.
     local: HashMap<String, Slices>,
     shared: Slices,
+    pub(crate) taint_rules: TaintRules,
     claims: HashMap<Key, Arc<ResourceClaim>>,
     in_flight: HashMap<Key, InFlight>,
     /// The usage of each pool's devices by name; idle devices are left out.

@@ -11,6 +11,7 @@ mod pool;
 mod request;
 mod search;
 mod selector;
+mod taints;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -27,6 +28,7 @@ use parking_lot::RwLock;
 pub(crate) use self::inventory::{ClaimVersion, Inventory};
 pub(crate) use self::request::PendingClaim;
 pub(crate) use self::search::{Failure, Solution, StepCounter, allocate};
+pub(crate) use self::taints::DeviceTaintRule;
 use crate::node::NodeInfo;
 
 /// Keeps an allocated claim until the claim controller has taken its devices back.

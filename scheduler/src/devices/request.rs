@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use api::Gate;
 use api::pod::{Amounts, parsed};
 use client::{Key, Object};
-use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::api::resource::v1::{
     Device, DeviceAttribute, DeviceClass, DeviceRequest, DeviceSelector, DeviceToleration,
     ExactDeviceRequest, ResourceClaim,
@@ -38,6 +38,8 @@ pub(super) struct Alternative {
     pub(super) is_admin: bool,
     pub(super) tolerations: Option<Vec<DeviceToleration>>,
     pub(super) capacity: Amounts,
+    /// Whether a range with fractional bounds or steps rounds `capacity` in thousandths.
+    pub(super) allows_fractions: bool,
 }
 
 /// The devices of some requests must all have an attribute, with equal or with distinct values.
@@ -133,6 +135,7 @@ impl Alternative {
             is_admin: exact.admin_access == Some(true),
             tolerations: exact.tolerations,
             capacity: parsed(exact.capacity.as_ref().and_then(|capacity| capacity.requests.as_ref())),
+            allows_fractions: Gate::DRAFractionalCapacityRange.is_enabled(),
         })
     }
 
@@ -140,19 +143,6 @@ impl Alternative {
     pub(super) fn is_among(&self, names: &[String]) -> bool {
         let parent = self.name.split_once('/').map(|(parent, _)| parent);
         names.is_empty() || names.iter().any(|name| *name == self.name || Some(name.as_str()) == parent)
-    }
-
-    /// Whether it tolerates every taint that keeps new claims from the device (KEP-5055).
-    pub(super) fn tolerates(&self, device: &Device) -> bool {
-        let taints = device.taints.iter().flatten();
-        taints.filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")).all(|taint| {
-            let (effect, key, value) = (taint.effect.clone(), taint.key.clone(), taint.value.clone());
-            let taint = Taint { effect, key, value, time_added: None };
-            self.tolerations.iter().flatten().cloned().any(|toleration| {
-                let DeviceToleration { effect, key, operator, toleration_seconds, value } = toleration;
-                api::node::tolerates(&Toleration { effect, key, operator, toleration_seconds, value }, &taint)
-            })
-        })
     }
 }
 

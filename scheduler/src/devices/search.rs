@@ -44,7 +44,7 @@ impl StepBudget {
 pub(crate) enum Failure {
     /// The claims cannot be allocated on this node.
     Unschedulable(String),
-    /// A selector is wrong; the pod is not placed anywhere, so that this gets noticed.
+    /// A selector or a request for capacity is wrong; the pod is not placed anywhere, so that this gets noticed.
     Error(String),
 }
 

@@ -28,6 +28,8 @@ pub(crate) struct NodeProperties {
     pub(crate) ingress_ports: BTreeMap<i32, Vec<String>>,
     /// The digest of each image name, with the image's bytes, sorted.
     pub(crate) images: Vec<(u64, i64)>,
+    /// The name of the CSINode that states the node's drivers. An autoscaler's template has that of its model, or none.
+    pub(crate) csi_node: Option<Arc<str>>,
     /// Empty unless the autoscaler runs, or an extender takes whole nodes.
     json: Box<[u8]>,
     object: OnceLock<Arc<Node>>,
@@ -109,9 +111,11 @@ impl NodeProperties {
 
         let ingress_ports =
             metadata.annotations.and_then(|all| serde_json::from_str(&all.ingress_ports?).ok());
+        let name: Arc<str> = metadata.name.into();
         Ok(Self {
+            csi_node: Some(name.clone()),
             ingress_ports: ingress_ports.unwrap_or_default(),
-            name: metadata.name.into(),
+            name,
             labels: metadata.labels.unwrap_or_default(),
             taints: spec.taints.unwrap_or_default(),
             is_cordoned: spec.unschedulable == Some(true),

@@ -38,7 +38,7 @@ pub(crate) fn framework(profile: Profile) -> Framework {
         Box::new(node_resources::Fit::new(&profile)),
         Box::new(volume_restrictions::VolumeRestrictions),
         Box::new(volume_limits::NodeVolumeLimits),
-        Box::new(volumes::VolumeBinding),
+        Box::new(volumes::VolumeBinding::new(&profile)),
         Box::new(volume_zone::VolumeZone),
         Box::new(topology_spread::PodTopologySpread::new(&profile)),
         Box::new(inter_pod_affinity::InterPodAffinity::new(&profile)),

@@ -114,12 +114,12 @@ impl Fit {
 }
 
 /// For `0 <= part <= all`. [`MAX_NODE_SCORE`] is 100, so this is a score too.
-fn percent(part: i64, all: i64) -> i64 {
+pub(super) fn percent(part: i64, all: i64) -> i64 {
     part.checked_mul(100).map_or_else(|| (part / (all / 100)).min(100), |scaled| scaled / all)
 }
 
 /// The score from 0 to [`MAX_NODE_SCORE`] on the lines between the points, which are level before the first and after the last.
-fn interpolate(points: &[(i64, i64)], utilization: i64) -> i64 {
+pub(super) fn interpolate(points: &[(i64, i64)], utilization: i64) -> i64 {
     let scaled = |(at, score): &(i64, i64)| (*at, score * MAX_NODE_SCORE / MAX_SHAPE_SCORE);
     let before = points.iter().rfind(|(at, _)| *at < utilization).map(scaled);
     let after = points.iter().find(|(at, _)| *at >= utilization).map(scaled);

@@ -1,11 +1,14 @@
 //! The plugins about volumes together: for each node, why a pod does not fit.
 
+use api::Release;
 use serde_json::{Value, json};
 
 use super::default_profile;
-use crate::framework::{ScheduleResult, schedule_pod};
+use super::volumes::VolumeBinding;
+use crate::framework::{Plugin, ScheduleResult, schedule_pod};
 use crate::node::{NodeInfo, PodInfo};
 use crate::preemption::{Preemption, plan};
+use crate::profile::Profile;
 use crate::tests::{node, pod_with, reasons, snapshot_with};
 
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
@@ -146,6 +149,64 @@ fn a_node_takes_no_more_volumes_than_its_driver_allows() {
         let expected = [if fits { "" } else { "node(s) exceed max volume count" }, ""];
         let found = reasons(&using("p", wanted), &snapshot_with(nodes, &objects));
         assert_eq!(found, expected, "{limit} {present:?} {attached:?} {wanted:?}");
+    }
+}
+
+#[test]
+fn from_1_37_a_driver_can_keep_pods_off_the_nodes_that_lack_it() {
+    const MISSING: &str = "csi CSI driver is not installed on the node";
+    for (release, opts_in, on_b, expected) in [
+        (Release::V1_36, true, None, ""),
+        (Release::V1_37, false, None, ""),
+        (Release::V1_37, true, None, MISSING),
+        (Release::V1_37, true, Some("other"), MISSING),
+        (Release::V1_37, true, Some("csi"), ""),
+    ] {
+        release.serve();
+        let csi_node = |node: &str, driver: &str| json!({"kind": "CSINode", "metadata": {"name": node}, "spec": {"drivers": [{"name": driver}]}});
+        let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi"}, "spec": {"preventPodSchedulingIfMissing": opts_in}});
+        let mut objects =
+            [bound("bound"), [class("csi"), unbound("new")], [driver, csi_node("a", "csi")]].concat();
+        objects.extend(on_b.map(|driver| csi_node("b", driver)));
+
+        for claim in ["bound", "new"] {
+            let found = reasons(&using("p", &[claim]), &snapshot_with(zones(), &objects));
+            assert_eq!(found, ["", expected], "{release} {opts_in} {on_b:?} {claim}");
+        }
+    }
+}
+
+#[test]
+fn from_1_37_nodes_are_scored_by_the_storage_that_new_claims_leave() {
+    let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi"}, "spec": {"storageCapacity": true}});
+    let segment = |zone: &str, capacity: &str| {
+        json!({"kind": "CSIStorageCapacity", "metadata": {"name": zone}, "storageClassName": "sc",
+            "nodeTopology": {"matchLabels": {"topology.kubernetes.io/zone": zone}}, "capacity": capacity})
+    };
+    let published = vec![driver, segment("a", "4Gi"), segment("b", "20Gi")];
+    let free = json!({"kind": "PersistentVolume", "metadata": {"name": "v"},
+        "spec": {"capacity": {"storage": "8Gi"}, "storageClassName": "sc"}});
+    let packing = Profile { storage_shape: vec![(0, 0), (100, 10)], ..Profile::default() };
+    let spreading = Profile::default();
+
+    // Each claim requests 2Gi.
+    for (release, profile, storage, claims, expected) in [
+        (Release::V1_36, &spreading, published.clone(), &["x"][..], None),
+        (Release::V1_37, &spreading, published.clone(), &["x"], Some([50, 90])),
+        (Release::V1_37, &spreading, published.clone(), &["x", "y"], Some([0, 80])),
+        (Release::V1_37, &packing, published.clone(), &["x"], Some([50, 10])),
+        (Release::V1_37, &spreading, [published, vec![free]].concat(), &["x", "y"], Some([75, 75])),
+        (Release::V1_37, &spreading, Vec::new(), &["x"], Some([0, 0])),
+    ] {
+        release.serve();
+        let cluster =
+            snapshot_with(zones(), &[storage, vec![class("csi"), unbound("x"), unbound("y")]].concat());
+        let pod = using("p", claims);
+        let plugin = VolumeBinding::new(profile);
+
+        let scorer = plugin.pre_filter(&pod, &cluster).unwrap().scorer;
+        let scores = scorer.map(|scorer| [0, 1].map(|node| (scorer.score)(&cluster.nodes[node])));
+        assert_eq!(scores, expected, "{release} {claims:?}");
     }
 }
 

@@ -10,7 +10,8 @@ use crate::cache::{Cluster, Volumes};
 use crate::framework::{ClusterEvent, CycleState, EventContext, Plugin, Status};
 use crate::node::{NodeInfo, PodInfo};
 
-/// Filters out nodes where the pod's volumes would exceed `allocatable.count` of their driver in the CSINode.
+/// Filters out nodes where the pod's volumes would exceed `allocatable.count` of their driver in the CSINode, and
+/// nodes that lack a driver with `preventPodSchedulingIfMissing`.
 pub(crate) struct NodeVolumeLimits;
 
 /// What identifies a volume within its driver.
@@ -45,8 +46,16 @@ impl Plugin for NodeVolumeLimits {
         if wanted.is_empty() {
             return Ok(CycleState::default());
         }
+
+        let drivers = wanted.iter().map(|(driver, _)| driver.clone());
+        let required: BTreeSet<_> = drivers.filter(|driver| cluster.volumes.is_required(driver)).collect();
         Ok(CycleState::filter(move |node| {
-            if exceeds(&wanted, node, &cluster.volumes) {
+            let Some(csi_node) = node.properties.csi_node.as_deref() else { return Status::Success };
+            if let Some(driver) = required.iter().find(|driver| !cluster.volumes.has_driver(csi_node, driver))
+            {
+                return Status::unschedulable(format!("{driver} CSI driver is not installed on the node"));
+            }
+            if exceeds(&wanted, node, csi_node, &cluster.volumes) {
                 return Status::unschedulable("node(s) exceed max volume count");
             }
             Status::Success
@@ -54,8 +63,8 @@ impl Plugin for NodeVolumeLimits {
     }
 }
 
-fn exceeds(wanted: &BTreeSet<Volume>, node: &NodeInfo, volumes: &Volumes) -> bool {
-    let Some(csi_node) = volumes.csi_nodes.get(&Key::new("", node.name())) else { return false };
+fn exceeds(wanted: &BTreeSet<Volume>, node: &NodeInfo, csi_node: &str, volumes: &Volumes) -> bool {
+    let Some(csi_node) = volumes.csi_nodes.get(&Key::new("", csi_node)) else { return false };
     let mut present = None;
     csi_node.spec.drivers.iter().any(|driver| {
         let limit = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);

@@ -1,19 +1,21 @@
-//! The VolumeBinding plugin's Filter and Reserve: bound volumes' node affinity, and volumes for unbound claims.
+//! The VolumeBinding plugin's Filter, Score and Reserve: bound volumes' node affinity, and volumes for unbound claims.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use api::local_volume::Hold;
 use api::quantity::Quantity;
-use api::volume;
+use api::{Gate, volume};
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorLabelRequirement};
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use super::storage_capacity::AvailableCapacity;
+use super::storage_capacity::{self, AvailableCapacity, Utilization};
 use crate::cache::{Cluster, Reservation};
-use crate::framework::{ClusterEvent, CycleState, EventContext, Plugin, Status};
+use crate::framework::{ClusterEvent, CycleState, EventContext, Normalization, Plugin, Status};
 use crate::node::{NodeInfo, PodInfo};
+use crate::profile::Profile;
 
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 
@@ -21,8 +23,17 @@ const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bin
 const MAX_UNBOUND_CLAIMS: usize = 256;
 
 /// Filters out nodes that cannot reach the pod's volumes, or have none for a claim whose class waits for
-/// its first consumer.
-pub(crate) struct VolumeBinding;
+/// its first consumer. Scores nodes by the share of their storage that such claims would take.
+pub(crate) struct VolumeBinding {
+    /// `None` if the gate StorageCapacityScoring is off.
+    shape: Option<Vec<(i64, i64)>>,
+}
+
+impl VolumeBinding {
+    pub(crate) fn new(profile: &Profile) -> Self {
+        Self { shape: Gate::StorageCapacityScoring.is_enabled().then(|| profile.storage_shape.clone()) }
+    }
+}
 
 /// Chooses volumes for the pod's unbound claims; `None` if they have changed since the node was chosen.
 pub(crate) fn reserve(pod: &PodInfo, cluster: &Cluster, node: &NodeInfo) -> Option<Vec<Reservation>> {
@@ -70,8 +81,17 @@ impl Plugin for VolumeBinding {
             return Ok(CycleState::default());
         }
         cluster.volumes.require_limits()?;
-        Ok(CycleState::filter(move |node| {
-            claims.find_volumes(node).map_or_else(Status::unresolvable, |_| Status::Success)
+
+        let claims = Rc::new(claims);
+        let filtered = claims.clone();
+        let cycle = CycleState::filter(move |node| {
+            filtered.find_volumes(node).map_or_else(Status::unresolvable, |_| Status::Success)
+        });
+        let Some(shape) = self.shape.as_deref().filter(|_| !claims.unbound.is_empty()) else {
+            return Ok(cycle);
+        };
+        Ok(cycle.scored(Normalization::Identity, move |node| {
+            storage_capacity::score(shape, &claims.utilization(node))
         }))
     }
 }
@@ -139,6 +159,30 @@ impl PodClaims {
         }
         let mut taken = BTreeSet::new();
         self.unbound.iter().map(|claim| claim.reserve(node, &mut taken)).collect()
+    }
+
+    /// By storage class, what the unbound claims would use on the node. New volumes count only if no claim takes one
+    /// that exists.
+    fn utilization(&self, node: &NodeInfo) -> BTreeMap<&str, Utilization> {
+        let reservations = self.find_volumes(node).unwrap_or_default();
+        let takes_existing = reservations.iter().any(|reservation| reservation.volume.is_some());
+
+        let mut classes = BTreeMap::<&str, Utilization>::new();
+        for (unbound, reservation) in self.unbound.iter().zip(&reservations) {
+            let bytes = match &reservation.volume {
+                Some(volume) => Some(size(volume).map_or(0, Quantity::value)),
+                None if takes_existing => None,
+                None => unbound.available.as_ref().and_then(|available| available.free_bytes(node.labels())),
+            };
+            let Some(bytes) = bytes else { continue };
+
+            let class = classes.entry(volume::class(&unbound.claim).unwrap_or_default()).or_default();
+            class.requested =
+                class.requested.saturating_add(requested_size(&unbound.claim).map_or(0, Quantity::value));
+            // The new volumes of a class share one capacity.
+            class.capacity = if takes_existing { class.capacity.saturating_add(bytes) } else { bytes };
+        }
+        classes
     }
 }
 
@@ -227,6 +271,10 @@ fn claim_positions(pod: &PodInfo) -> HashMap<String, usize> {
 
 pub(super) fn requested_size(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     Quantity::parse(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0).ok()
+}
+
+fn size(volume: &PersistentVolume) -> Option<Quantity> {
+    Quantity::parse(&volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?.0).ok()
 }
 
 fn has_attributes_class(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::volume::{SELECTED_NODE, is_bound_to, selected_node};
 use client::{EventType, Key, Object, Target, WriteOptions, reference};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use process::error_chain;
 use serde_json::json;
 use tokio::time::Instant;
@@ -15,6 +15,7 @@ use tracing::warn;
 use super::failure::{self, SchedulingFailure};
 use super::{Scheduler, recovery};
 use crate::cache::{Placed, Reservation, node_of};
+use crate::live::Live;
 use crate::metrics;
 use crate::node::PodInfo;
 use crate::plugins::dynamic_resources::Plan;
@@ -286,7 +287,7 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Stores one reservation by an update, not a patch, so that it conflicts if the object has changed.
+    /// Stores one reservation. It conflicts if the object has changed since the attempt.
     async fn store_reservation(
         &self,
         Reservation { claim, volume, node }: &Reservation,
@@ -294,17 +295,21 @@ impl Scheduler {
         let _permit = self.calls.acquire().await;
         match volume {
             Some(volume) if !is_bound_to(volume, claim) => {
-                let mut volume = PersistentVolume::clone(volume);
-                volume.spec.get_or_insert_default().claim_ref = Some(reference(&**claim));
-                let annotations = volume.metadata.annotations.get_or_insert_default();
-                annotations.insert(BOUND_BY_CONTROLLER.to_owned(), "yes".to_owned());
-                self.volumes.volumes.observe(&self.client.api().update(&volume).await?);
+                let live = Live::unchanged_since(&self.client, &**volume).await?;
+                let update = live.update(&self.client, |volume| {
+                    volume["spec"]["claimRef"] = json!(reference(&**claim));
+                    volume["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
+                });
+                let stored = update.await?;
+                self.volumes.volumes.observe_owned(stored.object);
             }
             None if selected_node(claim).is_none() => {
-                let mut claim = PersistentVolumeClaim::clone(claim);
-                let annotations = claim.metadata.annotations.get_or_insert_default();
-                annotations.insert(SELECTED_NODE.to_owned(), node.clone());
-                self.volumes.claims.observe(&self.client.api().update(&claim).await?);
+                let live = Live::unchanged_since(&self.client, &**claim).await?;
+                let update = live.update(&self.client, |claim| {
+                    claim["metadata"]["annotations"][SELECTED_NODE] = json!(node)
+                });
+                let stored = update.await?;
+                self.volumes.claims.observe_owned(stored.object);
             }
             _ => {}
         }

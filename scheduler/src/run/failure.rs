@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use api::Release;
 use client::{Error, EventType, PatchKind, Target, WriteOptions};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -16,6 +17,7 @@ use super::state::State;
 use super::{Scheduler, recovery};
 use crate::devices::extended::is_generated;
 use crate::framework::Diagnosis;
+use crate::live::Live;
 use crate::node::{Detail, PodInfo};
 use crate::plugins::dynamic_resources;
 use crate::preemption::{Preemption, plan};
@@ -95,7 +97,15 @@ pub(super) fn build(
         ));
     }
     let (nominated, victims, text) = match preemption {
-        Preemption::Remove { node, victims } => (Some(node), victims, None),
+        Preemption::Remove { node, victims } => {
+            if Release::V1_37.is_reached() {
+                message += &format!(
+                    " preemption: found a potential placement for pod on node {node}, preempting {} victims",
+                    victims.len()
+                );
+            }
+            (Some(node), victims, None)
+        }
         Preemption::NotHelpful(text) => (None, Vec::new(), Some(text)),
         Preemption::Ineligible(text) => (cluster.nomination(pod).map(str::to_owned), Vec::new(), Some(text)),
     };
@@ -153,7 +163,8 @@ pub(super) async fn handle(scheduler: &Scheduler, pod: &PodInfo, mut failure: Sc
             evict(scheduler, victim, pod, "preempting to accommodate a higher priority pod", event).await?;
         }
         if let Some(claim) = &failure.blocking_claim {
-            Box::pin(scheduler.deallocate(ResourceClaim::clone(claim), pod)).await?;
+            let claim = Box::pin(Live::unchanged_since(&scheduler.client, &**claim)).await?;
+            Box::pin(scheduler.deallocate(claim, pod)).await?;
         }
         Ok::<_, Error>(())
     };

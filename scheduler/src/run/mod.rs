@@ -38,11 +38,11 @@ use self::watch::{EventHandler, Kind};
 use self::watch_groups::PodGroupLister;
 use crate::autoscaler::{self, AutoscalerArgs};
 use crate::cache::Volumes;
-use crate::devices::Devices;
+use crate::devices::{DeviceTaintRule, Devices};
 use crate::extenders::Extenders;
 use crate::framework::ClusterEvent;
 use crate::node::{Detail, PodInfo};
-use crate::profile::Settings;
+use crate::profile::{Profile, Settings};
 use crate::unserved;
 
 /// kube-scheduler's name for the readiness check that passes once the caches are filled.
@@ -56,6 +56,8 @@ struct Scheduler {
     pods: Api<Pod>,
     volumes: Arc<Volumes>,
     devices: Arc<Devices>,
+    /// `None` if their gate is off.
+    taint_rules: Option<client::Cache<DeviceTaintRule>>,
     claim_locks: ClaimLocks,
     budgets: client::Cache<PodDisruptionBudget>,
     pod_groups: PodGroupLister,
@@ -79,6 +81,7 @@ pub(crate) async fn run(
     health: &Health,
     drain: &Drain,
 ) {
+    settings.profiles.iter().for_each(Profile::warn_of_gated_settings);
     let synced = [health.check("informers"), health.readiness_check(SYNC_CHECK)];
     let (claims, persistent_volumes, classes) =
         (Informer::new(&client), Informer::new(&client), Informer::new(&client));
@@ -117,6 +120,7 @@ pub(crate) async fn run(
         }),
         start_optional(&client, budget_informer, &weak, drain, |_, _| {}),
     ];
+    let taint_rules = watch_devices::start_taint_rules(&client, &weak, drain);
     let device_lists = watch_devices::start(&client, device_classes, &weak, drain);
     let namespaces =
         start_informer(Informer::<Namespace>::new(&client), &weak, drain, Shared::namespace_changed);
@@ -150,6 +154,7 @@ pub(crate) async fn run(
         client,
         volumes,
         devices,
+        taint_rules,
         claim_locks: ClaimLocks::new(),
         drain: drain.clone(),
         budgets,

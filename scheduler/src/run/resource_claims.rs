@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Error, EventType, Key, Object, PatchKind};
+use client::{Error, EventType, Key, ListOptions, Object, PatchKind};
 use jiff::Timestamp;
-use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference};
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use tokio::sync::{Mutex, MutexGuard};
@@ -18,12 +18,14 @@ use super::Scheduler;
 use super::failure::whole_seconds;
 use crate::cache::node_of;
 use crate::devices::{
-    ClaimVersion, FINALIZER, Reservation, allocation_of, conditions, consumers, extended, is_owned_by,
-    is_same,
+    ClaimVersion, DeviceTaintRule, FINALIZER, Reservation, allocation_of, conditions, consumers, extended,
+    is_owned_by, is_same, results,
 };
 use crate::framework::ClusterEvent;
+use crate::live::{Live, items};
 use crate::node::PodInfo;
 use crate::plugins::dynamic_resources::Plan;
+use crate::unserved;
 
 /// Attempts to write a claim that others keep changing, or with no response.
 const MAX_ATTEMPTS: usize = 5;
@@ -43,6 +45,10 @@ pub(super) enum ClaimError {
     Changed(Key, &'static str),
     #[error("{0}")]
     Conditions(String),
+    #[error("cannot list DeviceTaintRules: {0}")]
+    UnknownTaints(client::Error),
+    #[error("device {device} is tainted by DeviceTaintRule {rule}")]
+    Tainted { device: String, rule: String },
 }
 
 impl ClaimError {
@@ -67,7 +73,7 @@ impl ClaimLocks {
 impl Scheduler {
     /// Writes the claims. Whatever happens, each allocation of the plan is in flight no longer than needed.
     pub(super) async fn store_claims(self: &Arc<Self>, pod: &PodInfo, plan: &Plan) -> Result<(), ClaimError> {
-        let mut result = Ok(());
+        let mut result = self.check_taint_rules(plan).await;
         for reservation in &plan.claims {
             let (key, mut written) = (reservation.claim.key(), None);
             if result.is_ok() {
@@ -94,6 +100,33 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Fails if a rule that the attempt did not know forbids one of its new allocations.
+    async fn check_taint_rules(&self, plan: &Plan) -> Result<(), ClaimError> {
+        let allocations = plan.claims.iter().filter_map(|reservation| reservation.allocation.as_deref());
+        let devices: Vec<_> = allocations.flat_map(results).collect();
+        let Some(cache) = self.taint_rules.as_ref().filter(|_| !devices.is_empty()) else { return Ok(()) };
+
+        let rules =
+            if unserved::require(cache).is_ok() { cache.list() } else { self.list_taint_rules().await? };
+        for result in devices {
+            if let Some(rule) = rules.iter().find(|rule| rule.forbids(result)) {
+                let device = format!("{}/{}/{}", result.driver, result.pool, result.device);
+                return Err(ClaimError::Tainted { device, rule: rule.name().to_owned() });
+            }
+        }
+        Ok(())
+    }
+
+    async fn list_taint_rules(&self) -> Result<Vec<Arc<DeviceTaintRule>>, ClaimError> {
+        let _permit = self.calls.acquire().await;
+        match self.client.api::<DeviceTaintRule>().list("", &ListOptions::default()).await {
+            Ok(rules) => Ok(rules.into_iter().map(Arc::new).collect()),
+            // An API server of 1.36 has neither the kind nor the role that may read it.
+            Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(Vec::new()),
+            Err(error) => Err(ClaimError::UnknownTaints(error)),
+        }
+    }
+
     /// One attempt, from the live claim. `written` becomes the precondition of a write that may be applied.
     async fn store_claim(
         &self,
@@ -102,14 +135,19 @@ impl Scheduler {
         written: &mut Option<ClaimVersion>,
     ) -> Result<(), ClaimError> {
         let _permit = self.calls.acquire().await;
-        let (api, key) = (self.client.api::<ResourceClaim>(), reservation.claim.key());
-        let mut claim = match api.get(&key).await? {
-            None if reservation.claim.uid().is_empty() => api.create(&reservation.claim).await?,
-            Some(live) if is_the_claim(&live, reservation, pod) && !live.is_terminating() => live,
+        let key = reservation.claim.key();
+        let mut claim = match Live::<ResourceClaim>::get(&self.client, &key).await? {
+            None if reservation.claim.uid().is_empty() => {
+                Live::create(&self.client, &*reservation.claim).await?
+            }
+            Some(live) if is_the_claim(&live.object, reservation, pod) && !live.object.is_terminating() => {
+                live
+            }
             _ => return Err(ClaimError::Changed(key, "deleted")),
         };
+
         let expected = reservation.allocation.as_deref().or(allocation_of(&reservation.claim));
-        let new = match (allocation_of(&claim), &reservation.allocation) {
+        let new = match (allocation_of(&claim.object), &reservation.allocation) {
             (Some(stored), _) if expected.is_some_and(|expected| is_same(stored, expected)) => None,
             (Some(_), _) => return Err(ClaimError::Changed(key, "allocated elsewhere")),
             (None, None) => return Err(ClaimError::Changed(key, "deallocated elsewhere")),
@@ -117,30 +155,33 @@ impl Scheduler {
         };
         if new.is_none() {
             // An earlier attempt stored it, which the watch may not have shown yet.
-            *written = Some(ClaimVersion::within(&claim));
+            *written = Some(ClaimVersion::within(&claim.object));
         }
-        if new.is_none() && consumers(&claim).iter().any(|user| user.uid == *pod.uid) {
+        if new.is_none() && consumers(&claim.object).iter().any(|user| user.uid == *pod.uid) {
             return Ok(());
         }
-        let finalizers = claim.metadata.finalizers.get_or_insert_default();
-        if new.is_some() && !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
-            finalizers.push(FINALIZER.to_owned());
-            claim = api.update(&claim).await?;
+
+        let mut finalizers = claim.object.metadata.finalizers.iter().flatten();
+        if new.is_some() && !finalizers.any(|finalizer| finalizer == FINALIZER) {
+            claim = claim
+                .update(&self.client, |claim| {
+                    items(&mut claim["metadata"]["finalizers"]).push(FINALIZER.into())
+                })
+                .await?;
         }
-        let status = claim.status.get_or_insert_default();
-        if let Some(allocation) = new {
-            let allocation_timestamp = Some(Time(whole_seconds(Timestamp::now())));
-            status.allocation = Some(AllocationResult { allocation_timestamp, ..allocation });
-        }
-        status.reserved_for.get_or_insert_default().push(ResourceClaimConsumerReference {
-            api_group: None,
-            resource: "pods".to_owned(),
-            name: pod.key.name.clone(),
-            uid: pod.uid.to_string(),
+
+        let precondition = ClaimVersion::over(&claim.object);
+        let update = claim.update_status(&self.client, |status| {
+            if let Some(allocation) = new {
+                let allocation_timestamp = Some(Time(whole_seconds(Timestamp::now())));
+                status["allocation"] = json!(AllocationResult { allocation_timestamp, ..allocation });
+            }
+            items(&mut status["reservedFor"])
+                .push(json!({"resource": "pods", "name": pod.key.name, "uid": pod.uid}));
         });
-        let result = api.update_status(&claim).await;
+        let result = update.await;
         if result.as_ref().err().is_none_or(client::Error::is_outcome_unknown) {
-            *written = Some(ClaimVersion::over(&claim));
+            *written = Some(precondition);
         }
         Ok(result.map(drop)?)
     }
@@ -238,46 +279,58 @@ impl Scheduler {
 
     async fn unreserve_claim(&self, pod: &PodInfo, reservation: &Reservation) -> Result<(), ClaimError> {
         let _permit = self.calls.acquire().await;
-        let api = self.client.api::<ResourceClaim>();
-        let live = api.get(&reservation.claim.key()).await?;
-        let Some(mut claim) = live.filter(|live| is_the_claim(live, reservation, pod)) else { return Ok(()) };
+        let live = Live::<ResourceClaim>::get(&self.client, &reservation.claim.key()).await?;
+        let Some(claim) = live.filter(|live| is_the_claim(&live.object, reservation, pod)) else {
+            return Ok(());
+        };
         // An earlier leader may have bound it.
         let live = self.pods.get(&pod.key).await?;
         if live.is_some_and(|live| *live.uid() == *pod.uid && node_of(&live).is_some()) {
             return Ok(());
         }
-        let users = consumers(&claim);
+        let users = consumers(&claim.object);
         let own = users.iter().filter(|user| user.uid == *pod.uid).count();
         let timeout = self.frameworks.of(pod).profile.device_timeout;
         // Devices that the claim came with stay, unless they will never be ready.
         let is_spent = reservation.allocation.is_some()
-            || conditions::are_met(&claim, Timestamp::now(), timeout).is_err();
-        if own == users.len() && is_spent && (own > 0 || extended::is_generated(&claim)) {
+            || conditions::are_met(&claim.object, Timestamp::now(), timeout).is_err();
+        if own == users.len() && is_spent && (own > 0 || extended::is_generated(&claim.object)) {
             return Ok(self.deallocate(claim, pod).await?);
         }
         if own > 0 {
-            let users = claim.status.get_or_insert_default().reserved_for.get_or_insert_default();
-            users.retain(|user| user.uid != *pod.uid);
-            api.update_status(&claim).await?;
+            claim
+                .update_status(&self.client, |status| {
+                    items(&mut status["reservedFor"]).retain(|user| user["uid"] != *pod.uid);
+                })
+                .await?;
         }
         Ok(())
     }
 
     /// Frees the devices of a claim that only this pod uses, and deletes one that we generated for it.
     /// It conflicts if the claim has changed.
-    pub(super) async fn deallocate(&self, mut claim: ResourceClaim, pod: &PodInfo) -> Result<(), Error> {
-        let api = self.client.api::<ResourceClaim>();
-        if extended::is_generated(&claim) && is_owned_by(&claim, &**pod.object()) {
+    pub(super) async fn deallocate(&self, claim: Live<ResourceClaim>, pod: &PodInfo) -> Result<(), Error> {
+        if extended::is_generated(&claim.object) && is_owned_by(&claim.object, &**pod.object()) {
             // Or a node that advertises the resource would wait for this claim.
             let patch =
                 json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": null}});
             self.pods.patch_status(&pod.key, PatchKind::Strategic, &patch).await?;
-            claim.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != FINALIZER);
-            api.update(&claim).await?;
-            return api.delete(&claim.key(), claim.uid()).await;
+
+            let (key, uid) = (claim.object.key(), claim.object.uid().to_owned());
+            claim
+                .update(&self.client, |claim| {
+                    items(&mut claim["metadata"]["finalizers"]).retain(|finalizer| finalizer != FINALIZER);
+                })
+                .await?;
+            return self.client.api::<ResourceClaim>().delete(&key, &uid).await;
         }
-        claim.status = Some(Default::default());
-        api.update_status(&claim).await.map(drop)
+
+        let update = claim.update_status(&self.client, |status| {
+            if let Some(fields) = status.as_object_mut() {
+                fields.retain(|name, _| !matches!(name.as_str(), "allocation" | "reservedFor" | "devices"));
+            }
+        });
+        update.await.map(drop)
     }
 }
 

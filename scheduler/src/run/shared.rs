@@ -13,7 +13,7 @@ use process::ObjectFailure;
 use tokio::sync::Notify;
 
 use super::state::State;
-use crate::devices::{Devices, allocation_of, consumers};
+use crate::devices::{DeviceTaintRule, Devices, allocation_of, consumers};
 use crate::framework::ClusterEvent;
 
 pub(super) struct Shared {
@@ -67,10 +67,22 @@ impl Shared {
         self.requeue(ClusterEvent::Device);
     }
 
+    pub(super) fn taint_rule_changed(&self, change: &Change<DeviceTaintRule>) {
+        self.devices.inventory.write().taint_rules.set(change.old.as_deref(), change.new.clone());
+
+        // Neither a new rule nor a rule's status frees a device.
+        let new_spec = change.new.as_ref().map(|new| &new.spec);
+        if change.old.as_ref().is_some_and(|old| Some(&old.spec) != new_spec) {
+            self.requeue(ClusterEvent::Device);
+        }
+    }
+
     pub(super) fn claim_changed(&self, change: &Change<ResourceClaim>) {
         let has_landed = self.devices.inventory.write().set_claim(change.object(), change.new.is_none());
         let may_help = change.old.as_ref().zip(change.new.as_ref()).is_none_or(|(old, new)| {
-            allocation_of(old) != allocation_of(new)
+            // After a missed deletion, a list shows a recreated claim as a change.
+            old.uid() != new.uid()
+                || allocation_of(old) != allocation_of(new)
                 || consumers(old).len() > consumers(new).len()
                 || old.metadata.owner_references != new.metadata.owner_references
         });

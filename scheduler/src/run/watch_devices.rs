@@ -2,7 +2,8 @@
 
 use std::sync::Weak;
 
-use client::{Client, Error, Informer, Target};
+use api::Gate;
+use client::{Cache, Client, Error, Informer, Target};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use process::Drain;
 use tokio::sync::oneshot;
@@ -10,6 +11,7 @@ use tracing::warn;
 
 use super::shared::Shared;
 use super::start_informer;
+use crate::devices::DeviceTaintRule;
 use crate::framework::ClusterEvent;
 use crate::unserved;
 
@@ -39,6 +41,21 @@ pub(super) fn start(
             error = unavailable(&client) => warn!(%error, "cannot list devices; pods that need one will wait"),
         }
     }
+}
+
+/// Starts the informer of DeviceTaintRules, if the release has them. Nothing waits for its first list: until then,
+/// PreBind checks each allocation against the API server's rules.
+pub(super) fn start_taint_rules(
+    client: &Client,
+    shared: &Weak<Shared>,
+    drain: &Drain,
+) -> Option<Cache<DeviceTaintRule>> {
+    Gate::DRADeviceTaintRules.is_enabled().then(|| {
+        let informer = Informer::new(client);
+        let rules = informer.cache();
+        drop(start_informer(informer, shared, drain, Shared::taint_rule_changed));
+        rules
+    })
 }
 
 /// Ends when one of the kinds is not served, or is forbidden: without the API, upstream's role lacks it too.

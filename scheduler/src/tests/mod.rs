@@ -62,6 +62,9 @@ pub(crate) fn cluster_state(nodes: impl IntoIterator<Item = NodeInfo>, all: &[Va
     for slice in cache(all).list() {
         devices.inventory.write().set_slice(None, Some(slice));
     }
+    for rule in cache(all).list() {
+        devices.inventory.write().taint_rules.set(None, Some(rule));
+    }
     for claim in cache(all).list() {
         devices.inventory.write().set_claim(&claim, false);
     }

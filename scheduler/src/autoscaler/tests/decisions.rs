@@ -225,3 +225,51 @@ fn a_host_path_behind_a_claim_holds_the_node_of_its_pod() {
         );
     }
 }
+
+#[test]
+fn a_new_node_has_the_csi_drivers_of_its_model_or_without_one_all() {
+    api::Release::V1_37.serve();
+    let csi_node = |driver: &str, count: u8| json!({"kind": "CSINode", "metadata": {"name": "g"}, "spec": {"drivers": [{"name": driver, "allocatable": {"count": count}}]}});
+    let mut storage = vec![
+        json!({"kind": "CSIDriver", "metadata": {"name": "csi"}, "spec": {"preventPodSchedulingIfMissing": true}}),
+        json!({"kind": "StorageClass", "metadata": {"name": "sc"}, "provisioner": "csi", "volumeBindingMode": "WaitForFirstConsumer"}),
+    ];
+    let mut pending = Vec::new();
+    for name in ["x", "y"] {
+        storage.push(json!({"kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "default"}, "spec": {"storageClassName": "sc"}}));
+        pending.push(with(
+            pod(name, "1", ""),
+            json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": name}}]}}),
+        ));
+    }
+
+    for (existing, expected) in [
+        (vec![], 1),
+        (vec![node("g")], 0),
+        (vec![node("g"), csi_node("other", 9)], 0),
+        (vec![node("g"), csi_node("csi", 9)], 1),
+        (vec![node("g"), csi_node("csi", 1)], 2),
+    ] {
+        let plugins = default_profile();
+        let simulation = Simulation::new(&plugins, snapshot(&[&storage[..], &existing[..]].concat()));
+
+        let plan = scale_up::plan(simulation, pods(&pending), &[group("g", json!({}), 0, 9)], &[], 9);
+
+        assert_eq!(plan.increases.iter().map(|one| one.nodes).sum::<usize>(), expected, "{existing:?}");
+    }
+}
+
+#[test]
+fn a_starting_node_awaits_only_the_required_drivers_of_its_model() {
+    api::Release::V1_37.serve();
+    let csi_node = |name: &str, drivers: Value| json!({"kind": "CSINode", "metadata": {"name": name}, "spec": {"drivers": drivers}});
+    let cluster = snapshot(&[
+        json!({"kind": "CSIDriver", "metadata": {"name": "csi"}, "spec": {"preventPodSchedulingIfMissing": true}}),
+        csi_node("model", json!([{"name": "csi"}, {"name": "optional"}])),
+        csi_node("started", json!([{"name": "csi"}])),
+        csi_node("starting", json!([{"name": "optional"}])),
+    ]);
+
+    let found = ["started", "starting", "bare"].map(|node| cluster.volumes.has_drivers_of(node, "model"));
+    assert_eq!(found, [true, false, false]);
+}

@@ -35,6 +35,12 @@ pub(crate) fn request(name: &str, mut exactly: Value) -> Value {
     json!({"name": name, "exactly": exactly})
 }
 
+/// The rule `hot`, whose taint has that key.
+pub(crate) fn rule(selector: Value, effect: &str) -> Value {
+    json!({"kind": "DeviceTaintRule", "metadata": {"name": "hot"},
+        "spec": {"deviceSelector": selector, "taint": {"key": "hot", "effect": effect}}})
+}
+
 pub(super) fn claiming(claims: &[&str]) -> PodInfo {
     let claims: Vec<_> = claims.iter().map(|name| json!({"name": name, "resourceClaimName": name})).collect();
     pod_with("p", json!({}), json!({"resourceClaims": claims}))
@@ -185,6 +191,45 @@ fn a_tainted_device_needs_a_toleration() {
         let tainted = slice("a", json!([{"name": "d", "taints": [{"key": "hot", "effect": effect}]}]));
         assert_eq!(outcome(&[tainted], one(json!({"tolerations": tolerations}))), expected, "{effect}");
     }
+}
+
+#[test]
+fn a_rule_taints_the_devices_that_it_selects() {
+    let tolerant = json!([{"key": "hot", "operator": "Exists"}]);
+    for (selector, effect, tolerations, expected) in [
+        (Value::Null, "NoSchedule", &Value::Null, "r=d0"),
+        (json!({}), "NoSchedule", &Value::Null, NONE_LEFT),
+        (json!({}), "NoExecute", &Value::Null, NONE_LEFT),
+        (json!({}), "NoExecute", &tolerant, "r=d0"),
+        (json!({}), "None", &Value::Null, "r=d0"),
+        (json!({"device": "d0"}), "NoSchedule", &Value::Null, "r=d1"),
+        (json!({"driver": "d.test", "pool": "a", "device": "d0"}), "NoSchedule", &Value::Null, "r=d1"),
+        (json!({"driver": "other.test", "pool": "a"}), "NoSchedule", &Value::Null, "r=d0"),
+        (json!({"driver": "d.test", "pool": "b"}), "NoSchedule", &Value::Null, "r=d0"),
+    ] {
+        let objects = [numa([0, 0]), rule(selector.clone(), effect)];
+        assert_eq!(
+            outcome(&objects, one(json!({"tolerations": tolerations}))),
+            expected,
+            "{selector} {effect}"
+        );
+    }
+}
+
+#[test]
+fn from_1_37_an_error_names_the_device_and_a_configuration_for_all_requests_names_none() {
+    api::Release::V1_37.serve();
+
+    let error = outcome(&[numa([0])], one(json!({"selectors": cel("device.attributes['d.test'].absent")})));
+    let start = "claim default/c: selector #0 on device d.test/a/d0: CEL runtime error: no such key: absent. consider";
+    assert!(error.starts_with(start), "{error}");
+
+    let config =
+        |requests: &[&str]| json!({"requests": requests, "opaque": {"driver": "d.test", "parameters": {}}});
+    let requests = [request("x", json!({})), request("y", json!({}))];
+    let devices = json!({"requests": requests, "config": [config(&["x", "y"]), config(&["x"])]});
+    let found = allocation(&[numa([0, 0])], devices).unwrap().devices.unwrap().config.unwrap();
+    assert_eq!(json!(Vec::from_iter(found.iter().map(|config| &config.requests))), json!([null, ["x"]]));
 }
 
 #[test]

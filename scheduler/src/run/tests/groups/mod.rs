@@ -3,6 +3,8 @@
 mod bindings;
 mod declared_features;
 mod nominations;
+mod taint_rules;
+mod unknown_fields;
 mod unserved_apis;
 mod victims;
 
@@ -19,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::*;
+use crate::devices::tests as devices;
 use crate::groups::{NAME_LABELS, SIZE_LABEL};
 
 #[derive(Debug, Default)]
@@ -38,6 +41,7 @@ struct Objects {
     /// The pods that the scheduler deleted. Their controller replaces them.
     evicted: Vec<String>,
     pod_groups_status: Option<i32>,
+    taint_rules_status: Option<i32>,
     /// A resource whose lists are not found.
     unserved: &'static str,
     events: Vec<Value>,
@@ -92,6 +96,9 @@ impl Transport for Server {
     fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
         let objects = self.0.lock();
         if let Some(code) = objects.pod_groups_status.filter(|_| target.resource == "podgroups") {
+            return Box::pin(ready(Err(status(code))));
+        }
+        if let Some(code) = objects.taint_rules_status.filter(|_| target.resource == "devicetaintrules") {
             return Box::pin(ready(Err(status(code))));
         }
         if target.resource == objects.unserved {
@@ -187,6 +194,17 @@ impl Server {
         self.0.lock().create("storageclasses", class);
         self.0.lock().create("persistentvolumeclaims", claim);
         json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})
+    }
+
+    /// Creates the device `x` on `n0` and the resource claim `gpu`, and returns the spec of a pod that uses it.
+    fn device_claim(&self) -> Value {
+        let mut claim = devices::claim("gpu", json!({"requests": [devices::request("r", json!({}))]}));
+        claim["metadata"]["namespace"] = "ns".into();
+        let mut objects = self.0.lock();
+        objects.create("deviceclasses", devices::class());
+        objects.create("resourceslices", devices::slice("n0", json!([{"name": "x"}])));
+        objects.create("resourceclaims", claim);
+        json!({"resourceClaims": [{"name": "c", "resourceClaimName": "gpu"}]})
     }
 
     fn edit(&self, resource: &str, name: &str, patch: Value) {

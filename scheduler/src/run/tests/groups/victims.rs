@@ -77,3 +77,19 @@ async fn a_group_preempts_only_if_all_of_it_then_fits_and_no_more_than_it_needs(
         drain.begin();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn from_1_37_the_event_of_a_preemptor_counts_its_victims() {
+    api::Release::V1_37.serve();
+    let server = Server::with_nodes(&[1]);
+    server.member("low-0", 1, json!({"nodeName": "n0"}));
+    server.member("high-0", 1, json!({"priority": 9}));
+
+    server.schedule();
+
+    assert_eq!(server.bound_after(30).await, [1, 0]);
+    let expected = "0/1 nodes are available: 1 Insufficient cpu. \
+        preemption: found a potential placement for pod on node n0, preempting 1 victims";
+    let events = json!(server.0.lock().events).to_string();
+    assert!(events.contains(expected), "{events}");
+}
