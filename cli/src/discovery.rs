@@ -90,7 +90,9 @@ impl Kinds {
             }
         }
         if all.is_empty() {
-            bail!("the server doesn't have a resource type \"{word}\"");
+            let (name, group) = word.split_once('.').unwrap_or((word, ""));
+            let place = if group.is_empty() { String::new() } else { format!(" in group \"{group}\"") };
+            bail!("the server doesn't have a resource type \"{name}\"{place}");
         }
         Ok(all)
     }
@@ -172,7 +174,12 @@ pub(crate) mod tests {
         }
         assert_eq!(groups("all").unwrap(), ["pod", "deployment.apps"]);
         assert_eq!(groups("events.events.k8s.io").unwrap(), ["event.events.k8s.io"]);
-        assert!(groups("nonsense").is_err());
+        for (word, named) in [("nonsense", r#""nonsense""#), ("pdb.hpa", r#""pdb" in group "hpa""#)] {
+            assert_eq!(
+                groups(word).unwrap_err().to_string(),
+                format!("the server doesn't have a resource type {named}")
+            );
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Command, Subcommand};
@@ -17,6 +17,8 @@ use crate::output::show;
 const PREFIXES: [&str; 2] = ["wlctl-", "kubectl-"];
 /// The only built-in command to which plugins can add subcommands.
 const EXTENSIBLE: &str = "create";
+/// The variable that gives a plugin the path of the binary that runs it.
+const CALLER_VARIABLE: &str = "KUBECTL_PATH";
 /// Maximum number of words in a plugin's name.
 const MAX_NAME_WORDS: usize = 16;
 
@@ -48,8 +50,7 @@ pub(crate) fn exec(scan: &Scan<'_>, words: &[OsString]) -> Result<()> {
     ensure!(start == 0, "flags cannot be placed before plugin name: {}", scan.rest[0].display());
     // The scan has normalized some flags, and the plugin gets them as they were typed.
     let arguments = &words[1 + scan.verbs.len() + count..];
-    Err(std::process::Command::new(&path).args(arguments).exec())
-        .with_context(|| format!("cannot run the plugin {}", path.display()))
+    Err(command(&path, arguments).exec()).with_context(|| format!("cannot run the plugin {}", path.display()))
 }
 
 /// Lists the plugins in order of precedence.
@@ -124,6 +125,17 @@ impl Plugin {
     }
 }
 
+fn command(plugin: &Path, arguments: &[OsString]) -> std::process::Command {
+    let mut command = std::process::Command::new(plugin);
+    command.args(arguments);
+    // Without /proc the path is unknown, and an inherited value would name another binary.
+    match std::env::current_exe() {
+        Ok(path) => command.env(CALLER_VARIABLE, path),
+        Err(_) => command.env_remove(CALLER_VARIABLE),
+    };
+    command
+}
+
 /// Finds the plugin below `verbs` whose name takes the most of `words`. Returns it with the number of those words.
 fn lookup(
     verbs: &[String],
@@ -158,5 +170,13 @@ mod tests {
             assert_eq!(lookup(&[], &words(line), find), Some((file.into(), count)), "{line}");
         }
         assert_eq!(lookup(&["create".to_owned()], &words("a"), find), None);
+    }
+
+    #[test]
+    fn a_plugin_gets_the_path_of_the_running_binary() {
+        let output = command(Path::new("printenv"), &words("KUBECTL_PATH")).output().unwrap();
+
+        let expected = format!("{}\n", std::env::current_exe().unwrap().display());
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
     }
 }

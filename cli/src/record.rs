@@ -8,7 +8,7 @@ use crate::flags::Scan;
 /// The annotation that `rollout history` shows.
 pub(crate) const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 /// Flags whose values must not reach everyone who can read the object.
-const CREDENTIALS: [&str; 2] = ["token", "password"];
+const CREDENTIALS: [&str; 3] = ["token", "password", "proxy-url"];
 /// The spellings of true that boolean flags accept.
 const TRUE: [&str; 6] = ["true", "t", "yes", "y", "on", "1"];
 

@@ -1,5 +1,8 @@
 //! `wlctl cluster-info`, and its `dump`.
 
+use std::fs::{DirBuilder, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -154,10 +157,14 @@ impl DumpArgs {
             "{file:?} is not a valid file name"
         );
         let path = directory.join(file);
-        let written =
-            std::fs::create_dir_all(path.with_file_name("")).and_then(|()| std::fs::write(&path, content));
-        written.with_context(|| format!("cannot write {}", path.display()))
+        write_private(&path, content).with_context(|| format!("cannot write {}", path.display()))
     }
+}
+
+/// Creates the file and its directories for their owner alone, because logs and pods may hold credentials.
+fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(content)
 }
 
 async fn logs(session: &Session, pod: &ResourceInfo) -> Vec<u8> {
@@ -171,4 +178,24 @@ async fn logs(session: &Session, pod: &ResourceInfo) -> Vec<u8> {
         text.extend(format!("==== END {title} ====\n").bytes());
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn a_dump_is_private_and_replaces_an_earlier_one() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("dump/default/pods.json");
+
+        write_private(&file, b"earlier").unwrap();
+        write_private(&file, b"new").unwrap();
+
+        let modes = file.ancestors().take(3).map(|path| path.metadata().unwrap().mode() & 0o777);
+        assert_eq!(Vec::from_iter(modes), [0o600, 0o700, 0o700]);
+        assert_eq!(std::fs::read(&file).unwrap(), b"new");
+    }
 }

@@ -27,6 +27,9 @@ pub(crate) struct ExplainArgs {
     /// List the fields of all levels, without descriptions.
     #[arg(short = 'R', long)]
     recursive: bool,
+    /// With --recursive, how many levels of fields to list; 0 for all.
+    #[arg(long, default_value_t = 0, value_name = "LEVELS")]
+    max_depth: usize,
     /// API version to describe, such as apps/v1 (default: the preferred one).
     #[arg(long, value_name = "VERSION")]
     api_version: Option<String>,
@@ -37,6 +40,8 @@ pub(crate) struct ExplainArgs {
 
 impl ExplainArgs {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        ensure!(self.recursive || self.max_depth == 0, "--max-depth requires --recursive");
+
         let kinds = session.kinds().await?;
         let words: Vec<_> = self.path.trim_end_matches('.').split('.').collect();
         let (kind, path) = self.kind(kinds, &words)?;
@@ -81,8 +86,16 @@ impl ExplainArgs {
             "DESCRIPTION:\n{}",
             paragraph(if description.is_empty() { "<empty>" } else { &description }, 4)
         )?;
-        let list = schemas.list(schema, 1, self.recursive, &[])?;
+        let list = schemas.list(schema, 1, self.layout(), &[])?;
         show(format!("{text}{}{list}\n", if list.is_empty() { "" } else { "FIELDS:\n" }))
+    }
+
+    fn layout(&self) -> Layout {
+        match (self.recursive, self.max_depth) {
+            (false, _) => Layout::Described,
+            (true, 0) => Layout::Tree { max_depth: usize::MAX },
+            (true, max_depth) => Layout::Tree { max_depth },
+        }
     }
 
     /// Splits a dotted path into the kind that it starts with, such as `deployments.apps`, and the field names.
@@ -99,6 +112,15 @@ impl ExplainArgs {
         let missing = || format!("couldn't find resource for \"{version}, Resource={}\"", found[0].plural);
         Ok((kind.with_context(missing)?, &words[count..]))
     }
+}
+
+/// How fields are listed.
+#[derive(Clone, Copy)]
+enum Layout {
+    /// One level, with descriptions.
+    Described,
+    /// Nested fields, without descriptions.
+    Tree { max_depth: usize },
 }
 
 /// A document's schemas by name.
@@ -141,7 +163,7 @@ impl<'a> Schemas<'a> {
     }
 
     /// Renders the fields of a schema. Schemas in `above` are being rendered already, and are skipped to end cycles.
-    fn list(self, schema: &'a Value, level: usize, recursive: bool, above: &[&'a Value]) -> Result<String> {
+    fn list(self, schema: &'a Value, level: usize, layout: Layout, above: &[&'a Value]) -> Result<String> {
         let (mut text, margin) = (String::new(), "  ".repeat(level));
         for part in
             self.parts(schema).into_iter().filter(|part| !above.iter().any(|seen| std::ptr::eq(*seen, *part)))
@@ -156,22 +178,19 @@ impl<'a> Schemas<'a> {
                     }
                     writeln!(text, "{margin}enum: {}", values.join(", "))?;
                 }
-                if recursive {
-                    // The kind itself was not reached by a reference, so it may appear once more.
-                    let entered = part["x-kubernetes-group-version-kind"].is_null() || level > 1;
-                    text += &self.list(
-                        field,
-                        level + 1,
-                        true,
-                        &[above, entered.then_some(part).as_slice()].concat(),
-                    )?;
-                } else {
-                    let description = field["description"].as_str().filter(|text| !text.is_empty());
-                    writeln!(
-                        text,
-                        "{}\n",
-                        paragraph(description.unwrap_or("<no description>"), margin.len() + 2)
-                    )?;
+                match layout {
+                    Layout::Tree { max_depth } if level >= max_depth => {}
+                    Layout::Tree { .. } => {
+                        // The kind itself was not reached by a reference, so it may appear once more.
+                        let entered = part["x-kubernetes-group-version-kind"].is_null() || level > 1;
+                        let above = [above, entered.then_some(part).as_slice()].concat();
+                        text += &self.list(field, level + 1, layout, &above)?;
+                    }
+                    Layout::Described => {
+                        let description = field["description"].as_str().filter(|text| !text.is_empty());
+                        let description = description.unwrap_or("<no description>");
+                        writeln!(text, "{}\n", paragraph(description, margin.len() + 2))?;
+                    }
                 }
             }
         }
@@ -204,4 +223,28 @@ fn paragraph(text: &str, indent: usize) -> String {
         lines.push(line);
     }
     lines.iter().map(|line| format!("{:indent$}{line}", "")).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_tree_of_fields_ends_at_the_maximum_depth() {
+        let schema =
+            json!({"properties": {"a": {"properties": {"b": {"properties": {"c": {"type": "string"}}}}}}});
+        let lines = ["  a\t<Object>\n", "    b\t<Object>\n", "      c\t<string>\n"];
+        for (depth, shown) in [("0", 3), ("1", 1), ("2", 2), ("9", 3)] {
+            let command = ExplainArgs::augment_args(Command::new("explain"));
+            let matches = command.get_matches_from(["explain", "pods", "--recursive", "--max-depth", depth]);
+            let layout = ExplainArgs::from_arg_matches(&matches).unwrap().layout();
+
+            let list = Schemas(&Value::Null).list(&schema, 1, layout, &[]).unwrap();
+
+            assert_eq!(list, lines[..shown].concat(), "{depth}");
+        }
+    }
 }

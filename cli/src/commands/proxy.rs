@@ -61,7 +61,7 @@ pub(crate) struct ProxyArgs {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "^/api/.*/pods/.*/exec,^/api/.*/pods/.*/attach",
+        default_value = "^/api/.*/pods/.*/exec,^/api/.*/pods/.*/attach,^/api/.*/nodes/.*/proxy/run(/|$)",
         value_name = "REGEXES"
     )]
     reject_paths: Vec<Regex>,
@@ -294,10 +294,12 @@ mod tests {
         let args = parse("proxy");
         let passes = |host, path| decode_path(path).is_some_and(|path| args.accepts("GET", host, &path));
         assert!(passes("localhost:8001", "/api/v1/pods") && passes("[::1]", "/version"));
+        assert!(passes("localhost", "/api/v1/nodes/n/proxy/runningpods/"));
         assert!(!passes("example.test:8001", "/version"));
         for path in [
             "/api/v1/namespaces/a/pods/b/%65xec",
             "//api/v1/namespaces/a/pods/b/exec",
+            "/api/v1/nodes/n/proxy/run/a/b/c",
             "/static/%2e%2e/x",
             "/%f",
         ] {

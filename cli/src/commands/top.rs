@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use client::ListOptions;
 use serde_json::Value;
 
-use crate::discovery::Kind;
+use crate::discovery::{Kind, Kinds};
 use crate::failures::Failures;
 use crate::lookup::Lookup;
 use crate::manifests::ensure_name;
@@ -18,6 +18,8 @@ use crate::output::{show, warn_no_resources};
 use crate::selection::{ResourceInfo, ResourceQuery};
 use crate::session::Session;
 
+/// The versions of `metrics.k8s.io` that are read, the preferred one first.
+const VERSIONS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];
 const RESOURCES: [&str; 3] = ["cpu", "memory", "swap"];
 
 #[derive(Debug, Subcommand)]
@@ -64,7 +66,7 @@ pub(crate) struct PodArgs {
     /// Show pods in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Field selector, such as metadata.name=web.
+    /// Field selector, such as spec.nodeName=worker-1.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "FIELDS")]
     field_selector: String,
     /// Show a row for each container.
@@ -107,6 +109,17 @@ fn amounts(usage: Usage) -> [String; 3] {
     [format!("{cpu}m"), format!("{}Mi", memory >> 20), format!("{}Mi", swap >> 20)]
 }
 
+fn metrics_kind<'a>(kinds: &'a Kinds, plural: &str) -> Option<&'a Kind> {
+    VERSIONS.iter().find_map(|version| {
+        kinds.0.iter().find(|kind| kind.plural == plural && kind.api_version() == *version)
+    })
+}
+
+/// Whether a field selector names only metadata. Metrics have no other field of their pod.
+fn selects_by_metadata(fields: &str) -> bool {
+    fields.split(',').all(|term| term.is_empty() || term.starts_with("metadata."))
+}
+
 impl TopCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         let mut lines = match self {
@@ -127,8 +140,7 @@ impl SharedArgs {
             "--sort-by accepts only cpu or memory"
         );
         let kinds = session.kinds().await?;
-        let metrics = kinds.0.iter().find(|kind| kind.group == "metrics.k8s.io" && kind.plural == plural);
-        Ok((metrics.context("Metrics API not available")?, kinds.resolve(plural)?[0]))
+        Ok((metrics_kind(kinds, plural).context("Metrics API not available")?, kinds.resolve(plural)?[0]))
     }
 
     async fn read(
@@ -221,7 +233,17 @@ impl PodArgs {
         ensure!(shared.name.is_none() || !has_selector, "only one of NAME or selector can be provided");
         let (of_metrics, of_pods) = shared.kinds(session, "pods").await?;
         let namespace = if self.all_namespaces { "" } else { &session.namespace };
-        let metrics = shared.read(session, of_metrics, namespace, &self.field_selector).await?;
+
+        let metrics = if selects_by_metadata(&self.field_selector) {
+            shared.read(session, of_metrics, namespace, &self.field_selector).await?
+        } else {
+            let pods = shared.read(session, of_pods, namespace, &self.field_selector).await?;
+            let selected: HashSet<_> = pods.iter().map(|pod| (pod.namespace(), pod.name())).collect();
+            let all = shared.read(session, of_metrics, namespace, "").await?;
+            all.into_iter()
+                .filter(|metrics| selected.contains(&(metrics.namespace(), metrics.name())))
+                .collect()
+        };
         if metrics.is_empty() {
             ensure!(
                 shared.read(session, of_pods, namespace, &self.field_selector).await?.is_empty(),
@@ -298,5 +320,29 @@ mod tests {
     fn huge_amounts_saturate() {
         let huge = usage(&json!({"cpu": "1e30", "memory": "1e30"}));
         assert_eq!(rounded(sum([huge, huge].into_iter())), [i64::MAX / 1_000_000, i64::MAX, 0]);
+    }
+
+    #[test]
+    fn metrics_come_from_v1_or_else_from_v1beta1() {
+        for (served, expected) in
+            [(&["v1beta1", "v1"][..], Some("v1")), (&["v2", "v1beta1"], Some("v1beta1")), (&[], None)]
+        {
+            let mut kinds = crate::discovery::tests::some();
+            let pods = kinds.0[0].clone();
+            let in_version = |version: &&str| Kind {
+                group: "metrics.k8s.io".to_owned(),
+                version: (*version).to_owned(),
+                ..pods.clone()
+            };
+            kinds.0.extend(served.iter().map(in_version));
+
+            assert_eq!(metrics_kind(&kinds, "pods").map(|kind| kind.version.as_str()), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_selector_of_metadata_goes_to_the_metrics_api() {
+        let selectors = ["", "metadata.name=a", "spec.nodeName=n", "metadata.name=a,status.phase=Running"];
+        assert_eq!(selectors.map(selects_by_metadata), [true, true, false, false]);
     }
 }

@@ -61,6 +61,9 @@ pub(crate) struct ConnectionArgs {
     /// Name to expect in the server's certificate, instead of its host.
     #[arg(long, global = true, hide_short_help = true, value_name = "NAME")]
     pub(crate) tls_server_name: Option<String>,
+    /// Proxy for requests to the API server, instead of the kubeconfig's: an http, https or socks5 URL.
+    #[arg(long, global = true, hide_short_help = true, value_name = "URL")]
+    pub(crate) proxy_url: Option<String>,
     /// User to impersonate.
     #[arg(long = "as", global = true, value_name = "USER")]
     pub(super) as_user: Option<String>,
@@ -77,7 +80,7 @@ pub(crate) struct ConnectionArgs {
     #[arg(long, global = true, hide_short_help = true, default_value = "0", value_parser = duration,
           value_name = "DURATION")]
     pub(super) request_timeout: Duration,
-    /// Fail unless the API server has the same Kubernetes version as wlctl.
+    /// Fail unless the API server has a Kubernetes version that this release of Windlass serves.
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) match_server_version: bool,
     /// Exit with code 1 if the API server sends a warning.
@@ -98,13 +101,16 @@ impl ConnectionArgs {
     /// The start of a command that reaches the same cluster. It repeats no password or token.
     pub(super) fn invocation(&self, has_sudo: bool) -> String {
         let kubeconfig = self.kubeconfig.as_ref().map(|path| path.display().to_string());
-        let server = self.server.clone().filter(|url| !url.contains('@'));
+        let without_password = |url: &Option<String>| url.clone().filter(|url| !url.contains('@'));
+        let server = without_password(&self.server);
+        let proxy_url = without_password(&self.proxy_url);
         let flags = [
             ("kubeconfig", &kubeconfig),
             ("context", &self.context),
             ("cluster", &self.cluster),
             ("user", &self.user),
             ("server", &server),
+            ("proxy-url", &proxy_url),
             ("tls-server-name", &self.tls_server_name),
             ("certificate-authority", &self.certificate_authority),
             ("client-certificate", &self.client_certificate),
@@ -133,6 +139,7 @@ mod tests {
             kubeconfig: Some("my file".into()),
             context: Some("staging".into()),
             token: Some("secret".into()),
+            proxy_url: Some("http://user:secret@proxy.test".into()),
             ..ConnectionArgs::default()
         };
         assert_eq!(args.invocation(true), "sudo wlctl --kubeconfig 'my file' --context staging");

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api::Release;
 use client::{Client, Error};
 use http::{Method, Request, header};
 use hyper::body::Bytes;
@@ -94,12 +95,13 @@ impl Session {
         let version = self.document("/version", "application/json").await;
         let version =
             version.map_err(|error| anyhow::anyhow!("couldn't read version from server: {error:#}"))?;
-        let (server, client) = (&version["gitVersion"], api::Release::LATEST.git_version());
-        anyhow::ensure!(
-            server == client,
-            "server version ({server}) differs from client version ({client:?})"
-        );
-        Ok(())
+        ensure_known_version(&version["gitVersion"])
+    }
+
+    /// Whether the server says that it has this release or a later one.
+    pub(crate) async fn serves(&self, release: Release) -> bool {
+        let version = self.document("/version", "application/json").await;
+        version.is_ok_and(|version| has_reached(&version, release))
     }
 
     /// Returns the served kinds. Discovery runs once per session.
@@ -152,5 +154,51 @@ impl Session {
         let count = if args.warnings_as_errors { self.transport.warnings.count() } else { 0 };
         anyhow::ensure!(count == 0, "{count} warning{} received", if count == 1 { "" } else { "s" });
         Ok(())
+    }
+}
+
+/// wlctl is the client of each release that Windlass can serve, since an upgrade leaves a cluster at its release.
+fn ensure_known_version(server: &Value) -> Result<()> {
+    anyhow::ensure!(
+        Release::ALL.iter().any(|release| server == release.git_version()),
+        "server version ({server}) differs from client version ({:?})",
+        Release::LATEST.git_version()
+    );
+    Ok(())
+}
+
+/// Whether a `/version` document names this release or a later one. Providers write a minor version as `37+`.
+fn has_reached(version: &Value, release: Release) -> bool {
+    let number = |text: &str| text.trim_end_matches('+').parse::<u32>().ok();
+    let minor = version["emulationMinor"].as_str().or(version["minor"].as_str());
+    minor.and_then(number) >= number(release.numbers()[1])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_server_matches_at_each_release_that_windlass_serves() {
+        for (server, matches) in
+            [("v1.36.2", true), ("v1.37.3", true), ("v1.36.1", false), ("v1.38.0", false)]
+        {
+            assert_eq!(ensure_known_version(&server.into()).is_ok(), matches, "{server}");
+        }
+    }
+
+    #[test]
+    fn a_server_has_the_release_that_it_emulates() {
+        for (version, expected) in [
+            (json!({"minor": "36"}), false),
+            (json!({"minor": "37+"}), true),
+            (json!({"minor": "38"}), true),
+            (json!({"minor": "37", "emulationMinor": "36"}), false),
+            (json!({}), false),
+        ] {
+            assert_eq!(has_reached(&version, Release::V1_37), expected, "{version}");
+        }
     }
 }

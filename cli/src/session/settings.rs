@@ -154,6 +154,9 @@ fn override_cluster(cluster: &mut Value, args: &ConnectionArgs) {
     if let Some(server) = given(&args.server) {
         cluster["server"] = json!(server);
     }
+    if let Some(proxy) = given(&args.proxy_url) {
+        cluster["proxy-url"] = json!(proxy);
+    }
 }
 
 fn override_user(user: &mut Value, args: &ConnectionArgs) -> Result<()> {
@@ -269,6 +272,19 @@ mod tests {
                 expected,
                 "{server}"
             );
+        }
+    }
+
+    #[test]
+    fn the_proxy_flag_overrides_the_kubeconfig_unless_it_is_empty() {
+        for (flag, expected) in [("socks5://flag.test", "socks5://flag.test"), ("", "http://file.test")] {
+            let mut cluster = json!({"proxy-url": "http://file.test"});
+            let mut args = ConnectionArgs::default();
+            args.proxy_url.replace(flag.to_owned());
+
+            override_cluster(&mut cluster, &args);
+
+            assert_eq!(from_value::<Cluster>(&cluster).unwrap().proxy_url.as_deref(), Some(expected));
         }
     }
 }

@@ -26,9 +26,6 @@ pub(crate) struct ContextArgs {
 pub(crate) struct ClusterArgs {
     /// Name of the cluster.
     name: String,
-    /// Proxy for requests to the cluster: an http, https or socks5 URL.
-    #[arg(long, value_name = "URL")]
-    proxy_url: Option<String>,
     /// Embed the content of --certificate-authority instead of storing its path.
     #[arg(long)]
     embed_certs: bool,
@@ -102,7 +99,7 @@ impl ClusterArgs {
         }
         assign(cluster, "server", &flags.server);
         assign(cluster, "tls-server-name", &flags.tls_server_name);
-        assign(cluster, "proxy-url", &self.proxy_url);
+        assign(cluster, "proxy-url", &flags.proxy_url);
         if has_ca || flags.insecure_skip_tls_verify.is_some() {
             cluster["insecure-skip-tls-verify"] = json!(is_insecure);
         }

@@ -2,6 +2,7 @@
 
 mod access;
 mod autoscaler;
+mod certificates;
 mod container;
 mod data;
 mod events;
@@ -137,6 +138,10 @@ async fn body(text: &mut PrefixWriter, session: &Session, kind: &str, object: &V
         "CSINode.storage.k8s.io" => storage::csi_node(text, object),
         "ServiceAccount" => access::service_account(text, object),
         "CertificateSigningRequest.certificates.k8s.io" => access::signing_request(text, object)?,
+        "ClusterTrustBundle.certificates.k8s.io" => certificates::trust_bundle(text, object),
+        "PodCertificateRequest.certificates.k8s.io" => certificates::pod_certificate_request(text, object),
+        "DeviceTaintRule.resource.k8s.io" => policy::device_taint_rule(text, object),
+        "StorageVersionMigration.storagemigration.k8s.io" => storage::version_migration(text, object),
         _ => match kind.strip_suffix(".rbac.authorization.k8s.io") {
             Some("Role" | "ClusterRole") => access::role(text, object),
             Some("RoleBinding" | "ClusterRoleBinding") => access::binding(text, object),

@@ -7,7 +7,7 @@ use api::quantity::Quantity;
 use serde_json::Value;
 
 use super::related;
-use super::text::{ANNOTATIONS, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter};
+use super::text::{ANNOTATIONS, CREATED, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter};
 use crate::lookup::{Lookup, selector};
 use crate::session::Session;
 
@@ -175,4 +175,24 @@ fn limits(text: &mut PrefixWriter, indent: &str, range: &Value) {
             text.line(0, &format!("{indent}{}\t{name}\t{}", item.text("type"), cells.join("\t")));
         }
     }
+}
+
+pub(super) fn device_taint_rule(text: &mut PrefixWriter, rule: &Value) {
+    text.lines(0, rule, &[NAME, LABELS, ANNOTATIONS, CREATED]);
+    match rule.at("spec.deviceSelector") {
+        Value::Null => text.field(0, "Device Selector", "<none> (selects no device)"),
+        selector => text.lines(
+            0,
+            selector,
+            &[
+                "Device Selector:",
+                "  Driver:\t{driver|<any>}",
+                "  Pool:\t{pool|<any>}",
+                "  Device:\t{device|<any>}",
+            ],
+        ),
+    }
+    text.field(0, "Taint", &crate::lookup::taint(rule.at("spec.taint")));
+    text.lines(0, rule, &["Time Added:\t{time spec.taint.timeAdded?}"]);
+    text.conditions(rule);
 }

@@ -98,3 +98,14 @@ fn terms(text: &mut PrefixWriter, level: usize, terms: &[Value], field: &str) {
         text.list(level, &format!("Term {index}"), &expressions);
     }
 }
+
+pub(super) fn version_migration(text: &mut PrefixWriter, migration: &Value) {
+    text.lines(0, migration, &[NAME, LABELS, ANNOTATIONS, CREATED]);
+    let resource = concat(&["{resource}", ".{group?}"], migration.at("spec.resource"));
+    text.field(0, "Resource", &resource);
+
+    let state = ["Failed", "Succeeded", "Running"].into_iter().find(|state| migration.is(state));
+    text.field(0, "Status", state.unwrap_or("Pending"));
+    text.lines(0, migration, &["Resource Version:\t{status.resourceVersion?}"]);
+    text.conditions(migration);
+}

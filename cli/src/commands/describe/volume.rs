@@ -12,6 +12,17 @@ const SECRET: &str = "SecretRef:\t{ref secretRef}";
 const PATH: &str = "Path:\t{path}";
 const ID: &str = "VolumeID:\t{volumeID}";
 const PARTITION: &str = "Partition:\t{partition|0}";
+const TRUST_BUNDLE: &[&str] = &[
+    "ClusterTrustBundleName:\t{name?}",
+    "ClusterTrustBundleSigner:\t{signerName?}",
+    "LabelSelector:\t{selector labelSelector?}",
+    OPTIONAL,
+];
+const POD_CERTIFICATE: &[&str] = &[
+    "PodCertificateSigner:\t{signerName}",
+    "KeyType:\t{keyType}",
+    "MaxExpirationSeconds:\t{maxExpirationSeconds?}",
+];
 
 /// Field, type and lines. A line that begins with `+` is shown for PersistentVolumes only.
 #[rustfmt::skip]
@@ -80,6 +91,8 @@ pub(super) fn source(text: &mut PrefixWriter, holder: &Value, is_persistent: boo
                 &entry["serviceAccountToken"],
                 &["TokenExpirationSeconds:\t{expirationSeconds}"],
             );
+            text.optional(2, &entry["clusterTrustBundle"], TRUST_BUNDLE);
+            text.optional(2, &entry["podCertificate"], POD_CERTIFICATE);
         }),
         "downwardAPI" => source.items("items").iter().for_each(|item| {
             text.lines(

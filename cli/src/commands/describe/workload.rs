@@ -1,6 +1,7 @@
 //! Deployments, ReplicaSets, ReplicationControllers, StatefulSets, DaemonSets, Jobs and CronJobs.
 
 use anyhow::Result;
+use api::Release;
 use serde_json::Value;
 
 use super::pod::{self, CONTROLLED_BY};
@@ -61,13 +62,28 @@ pub(super) async fn replica_set(text: &mut PrefixWriter, session: &Session, obje
 
 pub(super) async fn stateful_set(text: &mut PrefixWriter, session: &Session, object: &Value) -> Result<()> {
     let replicas = "Replicas:\t{spec.replicas} desired | {status.replicas|0} total";
-    text.lines(0, object, &[NAME, NAMESPACE, CREATED, SELECTOR, LABELS, ANNOTATIONS, replicas]);
+    // The lines that kubectl 1.37 adds move the values' column, so an older cluster keeps the output of its own kubectl.
+    let added = if session.serves(Release::V1_37).await { &object["spec"] } else { &Value::Null };
+
+    text.lines(0, object, &[NAME, NAMESPACE, CREATED, SELECTOR, LABELS, ANNOTATIONS]);
+    text.lines(
+        0,
+        added,
+        &["Service Name:\t{serviceName?}", "Pod Management Policy:\t{podManagementPolicy?}"],
+    );
+    text.lines(0, object, &[replicas]);
     let strategy = [
         "Update Strategy:\t{type}",
         "  Partition:\t{rollingUpdate.partition?}",
         "  MaxUnavailable:\t{rollingUpdate.maxUnavailable?}",
     ];
     text.lines(0, object.at("spec.updateStrategy"), &strategy);
+    let retention = [
+        "Persistent Volume Claim Retention Policy:",
+        "  WhenDeleted:\t{whenDeleted}",
+        "  WhenScaled:\t{whenScaled}",
+    ];
+    text.optional(0, &added["persistentVolumeClaimRetentionPolicy"], &retention);
     pods_status(text, session, object).await?;
     pod::template(text, object.at("spec.template"));
     let claims = object.items("spec.volumeClaimTemplates");

@@ -114,6 +114,9 @@ impl GetArgs {
         if self.show_labels && !matches!(format, OutputFormat::Table { .. }) {
             eprintln!("Warning: --show-labels has no effect with -o {}", self.print.output);
         }
+        if !self.label_columns.is_empty() && matches!(format, OutputFormat::Columns(..)) {
+            eprintln!("Warning: --label-columns has no effect with custom columns");
+        }
         ensure!(
             !self.output_watch_events || self.watch,
             "--output-watch-events option can only be used with --watch or --watch-only"

@@ -1,3 +1,4 @@
 //! Tests of `wlctl describe`.
 
 mod extreme;
+mod kinds;
