@@ -39,12 +39,26 @@ fn check_type(source: &HostPathVolumeSource) -> Result<()> {
         "BlockDevice" => ("block device", FileTypeExt::is_block_device),
         other => return Err(format!("{other:?} is an invalid volume type").into()),
     };
-    let fits = found.is_ok_and(|found| is(&found.file_type()));
-    if fits {
-        Ok(())
-    } else {
-        Err(format!("hostPath type check failed: {} is not a {what}", source.path).into())
+    let found = found.ok().map(|found| found.file_type());
+    if found.as_ref().is_some_and(is) {
+        return Ok(());
     }
+
+    let actual = found.filter(|_| api::Release::V1_37.is_reached()).and_then(type_name);
+    let actual = actual.map(|actual| format!(", it's a {actual}")).unwrap_or_default();
+    Err(format!("hostPath type check failed: {} is not a {what}{actual}", source.path).into())
+}
+
+/// The `type` that a path of this kind would need.
+fn type_name(found: FileType) -> Option<&'static str> {
+    let types = [
+        (found.is_dir(), "Directory"),
+        (found.is_file(), "File"),
+        (found.is_socket(), "Socket"),
+        (found.is_char_device(), "CharDevice"),
+        (found.is_block_device(), "BlockDevice"),
+    ];
+    types.into_iter().find_map(|(is_such, name)| is_such.then_some(name))
 }
 
 fn create_if_missing(path: &Path, mode: u32, create: fn(&Path) -> std::io::Result<()>) -> Result<()> {
@@ -55,5 +69,20 @@ fn create_if_missing(path: &Path, mode: u32, create: fn(&Path) -> std::io::Resul
             made.context(format!("cannot create {}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mismatch_names_the_actual_type_from_1_37() {
+        let source = HostPathVolumeSource { path: "/".to_owned(), type_: Some("File".to_owned()) };
+        let error = || check_type(&source).unwrap_err().to_string();
+        assert_eq!(error(), "hostPath type check failed: / is not a file");
+
+        api::Release::V1_37.serve();
+        assert_eq!(error(), "hostPath type check failed: / is not a file, it's a Directory");
     }
 }

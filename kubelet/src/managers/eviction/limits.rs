@@ -98,7 +98,7 @@ fn exceeded(
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
         return Some(("ephemeralpodfs.limit", message));
     }
-    pod_spec.containers.iter().find_map(|one| {
+    spec::sidecars_and_main(pod_spec).find_map(|one| {
         let limit = container_limit(one).filter(|limit| is_above(container(&one.name), limit))?;
         let message =
             format!("Container {} exceeded its local ephemeral storage limit {limit:?}. ", one.name);
@@ -168,5 +168,15 @@ mod tests {
         let running = [ContainerUsage { container: "app".to_owned(), ..ContainerUsage::default() }];
         assert_eq!(of_running(PodStorage { containers, volumes: Vec::new() }, &running).total().bytes, 11);
         assert_eq!([charged(&each, false), charged(&each, true)], [11, 1]);
+    }
+
+    #[test]
+    fn a_sidecars_own_limit_is_enforced() {
+        let limited = |name, limit| json!({"name": name, "restartPolicy": "Always", "resources": {"limits": {STORAGE: limit}}});
+        let pod_spec =
+            json!({"initContainers": [limited("side", "1Ki")], "containers": [limited("a", "1Mi")]});
+
+        let (_, message) = exceeded(&from_value(pod_spec).unwrap(), |_| None, 2050, |_| Some(1025)).unwrap();
+        assert_eq!(message, "Container side exceeded its local ephemeral storage limit \"1Ki\". ");
     }
 }
