@@ -43,10 +43,10 @@ pub(super) struct PodVolumes {
     at_attach_limit: Option<RangeInclusive<Timestamp>>,
     /// The version of the pod that the projected files were written for.
     projected_pod: Option<Arc<Pod>>,
-    /// Notified when a projected ConfigMap or Secret has changed.
+    /// Notified when a projected ConfigMap, Secret, trust bundle or certificate has changed.
     listener: Arc<Listener>,
     watches: Vec<Arc<ObjectWatch>>,
-    /// Notified when a claim or CSI volume that failed is worth another attempt.
+    /// Notified when a volume that failed is worth another attempt.
     unblocked: Arc<Listener>,
     /// When claims, NFS and CSI volumes are next refreshed: at once for an adopted pod.
     external_at: Option<Timestamp>,
@@ -231,9 +231,10 @@ impl PodVolumes {
         shared.volumes.renew_at(client::Object::uid(&**pod)).map(|at| at.max(soon))
     }
 
-    /// Watches the ConfigMaps and Secrets that the volumes project. Call it before they are read: a watch that
-    /// another pod has started does not repeat a change that came in between.
-    fn watch(&mut self, shared: &Shared, pod: &Pod) {
+    /// Watches the objects that the volumes project. Call it before they are read: a watch that another pod has
+    /// started does not repeat a change that came in between.
+    fn watch(&mut self, shared: &Shared, pod: &Arc<Pod>) {
+        shared.volumes.subscribe(pod, &[self.listener.clone(), self.unblocked.clone()]);
         if self.watches.is_empty() {
             let sources: BTreeSet<_> = volumes::sources(pod).collect();
             let watch = |(source, name): (_, String)| {

@@ -21,6 +21,8 @@ mod local_device;
 mod nfs;
 mod ownership;
 mod payload;
+mod pem;
+mod pod_certificates;
 mod pod_mounts;
 mod pod_spec;
 mod provisioner;
@@ -32,6 +34,7 @@ mod sized;
 mod source;
 mod stats;
 mod tools;
+mod trust_bundles;
 mod unmount;
 mod users;
 
@@ -63,7 +66,7 @@ use csi::Csi;
 use pod_spec::{group, has_projected_files, is_external};
 use provisioner::{Provisioner, Storage};
 use source::{Projected, VolumeSource};
-use watches::BlockedPods;
+use watches::{BlockedPods, Listener};
 
 pub(crate) use local::LocalMount;
 pub(crate) use pod_spec::{are_all_mounted, has_external, needs_refresh, sources};
@@ -169,6 +172,8 @@ pub(crate) struct VolumeManager {
     cluster: Arc<dyn Cluster>,
     root: PathBuf,
     tokens: tokens::TokenManager,
+    trust_bundles: trust_bundles::TrustBundles,
+    certificates: pod_certificates::PodCertificates,
     users: Arc<users::VolumeUsers>,
     meters: stats::Meters,
     refreshes: refresh::Refreshes,
@@ -195,6 +200,8 @@ impl VolumeManager {
         }
         Self {
             tokens: tokens::TokenManager::new(cluster.clone()),
+            trust_bundles: Default::default(),
+            certificates: Default::default(),
             cluster,
             root: root.to_owned(),
             users: Arc::new(users::VolumeUsers::new(root)),
@@ -203,6 +210,19 @@ impl VolumeManager {
             started: OnceLock::new(),
             waiting: Arc::default(),
         }
+    }
+
+    /// Starts to provide the trust bundles and certificates that the pod projects, and notifies the listeners of their
+    /// changes until the pod is released. Call it before [`Self::mount`] and [`Self::refresh`].
+    pub(crate) fn subscribe(&self, pod: &Arc<Pod>, listeners: &[Arc<Listener>]) {
+        let Some(started) = self.started.get().filter(|_| !spec::mirror::is_static(pod)) else { return };
+        let bundles = pod_spec::projected_sources(pod, |source| source.cluster_trust_bundle.as_ref());
+        let bundles = Vec::from_iter(bundles.into_iter().map(|(_, source)| source));
+        self.trust_bundles.subscribe(started, pod.uid(), &bundles, listeners);
+
+        let certificates = pod_spec::projected_sources(pod, |source| source.pod_certificate.as_ref());
+        let directory = empty_dir::memory_directory(&self.root).join(pod.uid());
+        self.certificates.subscribe(started, pod, certificates, &directory, listeners);
     }
 
     /// Sets up the volumes that the pod's containers use. Upstream: `WaitForAttachAndMount`.
@@ -308,6 +328,8 @@ impl VolumeManager {
         self.refreshes.stop(uid).await;
         self.meters.forget(uid);
         self.tokens.forget(uid);
+        self.trust_bundles.forget(uid);
+        self.certificates.forget(uid);
         let settled = operations::wait_for_mounts(&directory).await;
 
         // First, because a subPath mount keeps its volume busy.

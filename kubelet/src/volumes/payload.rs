@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use client::Object;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, ConfigMapProjection, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath, Pod, Secret,
-    SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
+    ConfigMap, ConfigMapProjection, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath, Pod,
+    PodCertificateProjection, Secret, SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
 };
 
 use super::source::Projected;
@@ -39,7 +40,7 @@ const DEFAULT_MODE: i32 = 0o644;
 const MAX_BYTES: usize = 64 << 20;
 /// The overhead that each file or directory is charged.
 const INODE_BYTES: usize = 2 << 10;
-/// The limit on the ConfigMaps and Secrets that are read for one pod's volumes.
+/// The limit on the ConfigMaps, Secrets and trust bundles that are read for one pod's volumes.
 const MAX_READ_BYTES: usize = 256 << 20;
 /// Volumes of a pod whose objects are read at once.
 const MAX_CONCURRENT: usize = 4;
@@ -49,7 +50,7 @@ pub(super) struct Limits {
     files: Budget,
     reads: Budget,
     pub(super) turns: tokio::sync::Semaphore,
-    /// The owner of tokens.
+    /// The owner of tokens, trust bundles and certificates.
     user: OnceLock<Option<u32>>,
 }
 
@@ -78,6 +79,8 @@ impl Limits {
 struct Sources<'a> {
     manager: &'a VolumeManager,
     pod: &'a Pod,
+    /// The volume's name.
+    name: &'a str,
     downward: &'a DownwardContext,
     limits: &'a Limits,
     mode: i32,
@@ -87,16 +90,17 @@ struct Sources<'a> {
 pub(super) async fn build(
     manager: &VolumeManager,
     pass: &MountPass<'_>,
+    name: &str,
     volume: &Projected,
 ) -> Result<Payload> {
     let MountPass { pod, downward, limits, .. } = pass;
     let mut payload = Payload::new();
     let sources =
-        Sources { manager, pod, downward, limits, mode: volume.default_mode.unwrap_or(DEFAULT_MODE) };
-    for projection in &volume.projections {
+        Sources { manager, pod, name, downward, limits, mode: volume.default_mode.unwrap_or(DEFAULT_MODE) };
+    for (index, projection) in volume.projections.iter().enumerate() {
         // Another volume may have exceeded a limit.
         limits.files.spend(0).and(limits.reads.spend(0))?;
-        sources.projected(&mut payload, projection).await?;
+        sources.projected(&mut payload, index, projection).await?;
     }
     Ok(payload)
 }
@@ -162,18 +166,25 @@ impl Sources<'_> {
         Ok(())
     }
 
-    async fn projected(&self, payload: &mut Payload, projection: &VolumeProjection) -> Result<()> {
+    async fn projected(
+        &self,
+        payload: &mut Payload,
+        index: usize,
+        projection: &VolumeProjection,
+    ) -> Result<()> {
         let VolumeProjection {
-            cluster_trust_bundle: None,
+            cluster_trust_bundle,
             config_map,
             downward_api,
-            pod_certificate: None,
+            pod_certificate,
             secret,
             service_account_token,
-        } = projection
-        else {
-            return Err("this kubelet does not support clusterTrustBundle and podCertificate".into());
-        };
+        } = projection;
+        if (cluster_trust_bundle.is_some() || pod_certificate.is_some()) && spec::mirror::is_static(self.pod)
+        {
+            return Err("static pods may not use clusterTrustBundle and podCertificate sources".into());
+        }
+
         if let Some(ConfigMapProjection { items, name, optional }) = config_map {
             self.object(payload, Source::ConfigMap, name, items.as_deref(), *optional == Some(true)).await?;
         }
@@ -188,13 +199,45 @@ impl Sources<'_> {
             let audience = audience.clone().unwrap_or_default();
             let token = self.manager.tokens.get(self.pod, audience, *expiration_seconds).await;
             let (token, _) = token.context("failed to fetch token")?;
-            let owner = *self.limits.user.get_or_init(|| single_user(self.pod));
-            let has_group = super::group(self.pod).is_some();
-            // With a known owner or an `fsGroup`, the token need not be world-readable.
-            let mode = (owner.is_some() || has_group).then_some(0o600);
-            self.add(payload, path, Entry { owner, ..self.entry(token.into_bytes(), mode) })?;
+            self.add(payload, path, self.private_entry(token))?;
+        }
+        if let Some(source) = cluster_trust_bundle {
+            let anchors = self.manager.trust_bundles.anchors(source, &self.limits.reads).await?;
+            self.add(payload, &source.path, self.private_entry(anchors))?;
+        }
+        if let Some(source) = pod_certificate {
+            self.certificate(payload, index, source).await?;
         }
         Ok(())
+    }
+
+    /// Adds the files of a `podCertificate` source, all from one credential.
+    async fn certificate(
+        &self,
+        payload: &mut Payload,
+        index: usize,
+        source: &PodCertificateProjection,
+    ) -> Result<(), String> {
+        let id = (self.name.to_owned(), index);
+        let credential = self.manager.certificates.credential(self.pod.uid(), &id).await?;
+        for (path, text) in [
+            (&source.credential_bundle_path, credential.key.clone() + &credential.chain),
+            (&source.key_path, credential.key.clone()),
+            (&source.certificate_chain_path, credential.chain.clone()),
+        ] {
+            if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                self.add(payload, path, self.private_entry(text))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A file that is not world-readable if the pod has a known user or an `fsGroup`.
+    fn private_entry(&self, text: String) -> Entry {
+        let owner = *self.limits.user.get_or_init(|| single_user(self.pod));
+        let has_group = super::group(self.pod).is_some();
+        let mode = (owner.is_some() || has_group).then_some(0o600);
+        Entry { owner, ..self.entry(text.into_bytes(), mode) }
     }
 
     fn add(&self, payload: &mut Payload, path: &str, entry: Entry) -> Result<(), String> {

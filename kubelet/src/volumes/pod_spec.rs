@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{Pod, Volume, VolumeProjection};
 
 use super::MountedVolumes;
+use super::pod_certificates::SourceId;
 use super::source::{VolumeSource, classify};
 use crate::cluster::Source;
 use crate::spec;
@@ -20,6 +21,21 @@ pub(crate) fn sources(pod: &Pod) -> impl Iterator<Item = (Source, String)> {
         let map = projection.config_map.map(|source| (Source::ConfigMap, source.name));
         map.into_iter().chain(projection.secret.map(|source| (Source::Secret, source.name)))
     })
+}
+
+/// The sources of one type in the pod's `projected` volumes.
+pub(super) fn projected_sources<T>(
+    pod: &Pod,
+    of_type: fn(&VolumeProjection) -> Option<&T>,
+) -> Vec<(SourceId, &T)> {
+    let mut found = Vec::new();
+    for volume in spec::of(pod).volumes.iter().flatten() {
+        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        for (index, source) in sources.enumerate() {
+            found.extend(of_type(source).map(|source| ((volume.name.clone(), index), source)));
+        }
+    }
+    found
 }
 
 /// Whether the pod has volumes that must be kept up to date.

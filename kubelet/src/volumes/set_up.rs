@@ -87,7 +87,7 @@ impl VolumeManager {
                 let _turn = pass.limits.turns.acquire().await;
                 let parents: Vec<_> = pass.parents.get(name).into_iter().flatten().collect();
                 parents.iter().try_for_each(|parent| pass.limits.spend_on(parent, 0))?;
-                let payload = payload::build(self, pass, &source).await?;
+                let payload = payload::build(self, pass, name, &source).await?;
                 let path = project(&self.root, pod, name, &source, &payload, &parents)?;
                 Ok(MountedVolume {
                     path,

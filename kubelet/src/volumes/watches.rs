@@ -31,7 +31,7 @@ impl Listener {
         self.stale.swap(false, Ordering::AcqRel)
     }
 
-    fn notify(&self) {
+    pub(super) fn notify(&self) {
         self.stale.store(true, Ordering::Release);
         self.wake.notify_one();
     }

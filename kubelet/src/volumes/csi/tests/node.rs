@@ -15,8 +15,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use parking_lot::Mutex;
 use process::Drain;
 use serde_json::{Value, json};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
-use tokio_stream::wrappers::WatchStream;
+use tokio_stream::wrappers::{UnboundedReceiverStream, WatchStream};
 
 use super::driver::{NAME, TestDriver};
 use crate::cluster::events::Events;
@@ -29,11 +30,66 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Response<T> = BoxFuture<'static, Result<T, Error>>;
 
-/// Objects by `RESOURCE/NAME`. Every patch is a merge patch, and only the watch of CSIDrivers has events.
+/// Objects by `RESOURCE/NAME`. Every patch is a merge patch. Only the watches of CSIDrivers and of the group
+/// `certificates.k8s.io` have events.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Api(Arc<Mutex<BTreeMap<String, Value>>>, watch::Sender<Value>);
+pub(crate) struct Api(Arc<Mutex<BTreeMap<String, Value>>>, watch::Sender<Value>, Arc<Mutex<Traffic>>);
+
+/// Prefixes are those of the objects' keys.
+#[derive(Debug, Default)]
+struct Traffic {
+    watches: Vec<(String, UnboundedSender<RawEvent>)>,
+    /// The prefix whose lists get a 404.
+    unserved: String,
+    /// The kubelet's events, as `REASON: MESSAGE`.
+    events: Vec<String>,
+}
+
+const CERTIFICATES: &str = "certificates.k8s.io";
+
+/// The prefix of the keys that a list or a watch selects.
+fn prefix(target: &Target, options: &ListOptions) -> String {
+    let name = options.fields.split_once("metadata.name=").map_or("", |(_, name)| name);
+    format!("{}/{name}", target.resource)
+}
 
 impl Api {
+    pub(crate) fn all(&self, prefix: &str) -> Vec<Value> {
+        self.0
+            .lock()
+            .iter()
+            .filter(|(key, _)| key.starts_with(prefix))
+            .map(|(_, object)| object.clone())
+            .collect()
+    }
+
+    /// Returns how many objects there were.
+    pub(crate) fn delete_all(&self, prefix: &str) -> usize {
+        let deleted = Vec::from_iter(self.0.lock().extract_if(.., |key, _| key.starts_with(prefix)));
+        deleted.iter().for_each(|(key, object)| self.send(key, RawKind::Deleted, object));
+        deleted.len()
+    }
+
+    /// The number of open watches.
+    pub(crate) fn watches(&self, prefix: &str) -> usize {
+        let traffic = self.2.lock();
+        traffic.watches.iter().filter(|(own, sender)| own.starts_with(prefix) && !sender.is_closed()).count()
+    }
+
+    pub(crate) fn stop_serving(&self, prefix: &str) {
+        self.2.lock().unserved = prefix.to_owned();
+    }
+
+    pub(crate) fn events(&self) -> Vec<String> {
+        self.2.lock().events.clone()
+    }
+
+    fn send(&self, key: &str, kind: RawKind, object: &Value) {
+        for (_, sender) in self.2.lock().watches.iter().filter(|(prefix, _)| key.starts_with(prefix)) {
+            _ = sender.send(RawEvent { kind, object: object.to_string().into() });
+        }
+    }
+
     pub(crate) fn read(&self, key: &str) -> Value {
         self.0.lock().get(key).cloned().unwrap_or_default()
     }
@@ -48,6 +104,7 @@ impl Api {
         if key.starts_with("csidrivers/") {
             self.1.send_replace(object.clone());
         }
+        self.send(key, RawKind::Modified, object);
         object.clone()
     }
 }
@@ -62,14 +119,25 @@ impl Transport for Api {
         respond(self.read(&format!("{}/{}", target.resource, target.name)))
     }
 
-    fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
-        let object =
-            if target.resource == "csidrivers" { self.1.borrow().clone() } else { self.read("nodes/n1") };
-        let items = vec![object.to_string().into()];
+    fn list(&self, target: &Target, options: &ListOptions) -> Response<Page> {
+        if self.2.lock().unserved == prefix(target, options) {
+            return Box::pin(ready(Err(Error::Api(Status { code: Some(404), ..Status::default() }.into()))));
+        }
+        let objects = match target.resource.as_str() {
+            "csidrivers" => vec![self.1.borrow().clone()],
+            _ if target.group == CERTIFICATES => self.all(&prefix(target, options)),
+            _ => vec![self.read("nodes/n1")],
+        };
+        let items = objects.iter().map(|object| object.to_string().into()).collect();
         Box::pin(ready(Ok(Page { items, resource_version: "1".to_owned(), ..Page::default() })))
     }
 
-    fn watch(&self, target: &Target, _: &ListOptions) -> Response<EventStream> {
+    fn watch(&self, target: &Target, options: &ListOptions) -> Response<EventStream> {
+        if target.group == CERTIFICATES {
+            let (sender, receiver) = unbounded_channel();
+            self.2.lock().watches.push((prefix(target, options), sender));
+            return Box::pin(ready(Ok(UnboundedReceiverStream::new(receiver).map(Ok).boxed())));
+        }
         if target.resource == "csidrivers" {
             let modified =
                 |object: Value| Ok(RawEvent { kind: RawKind::Modified, object: object.to_string().into() });
@@ -214,7 +282,10 @@ impl Drop for TestNode {
 async fn start(api: &Api, root: &std::path::Path, drain: &Drain) -> Arc<VolumeManager> {
     let (client, status_changed) = (Client::over(Arc::new(api.clone())).unwrap(), Arc::new(Notify::new()));
     let volumes = Arc::new(VolumeManager::new(Arc::new(client.clone()), root));
-    let (flags, events) = (Flags { local_volume_dir: root.join("local") }, Events::to(|_, _, _, _| {}));
+    let flags = Flags { local_volume_dir: root.join("local") };
+    let traffic = api.2.clone();
+    let events =
+        Events::to(move |_, _, reason, message| traffic.lock().events.push(format!("{reason}: {message}")));
     let mut watcher = PluginWatcher::new(root);
     volumes.start(
         Start {
