@@ -131,6 +131,8 @@ fn read(
             process::contain(|| parse(&text, path, node)).map_err(|panicked| panicked.to_string())?
         };
         match text.and_then(contained) {
+            // A running pod keeps its defaults and its QoS class, which another release may compute differently.
+            Ok(pod) if parsed.get(path).is_some_and(|known| known.uid() == pod.uid()) => {}
             Ok(pod) => _ = parsed.insert(path.clone(), Arc::new(pod)),
             Err(error) => reject(path, error),
         }
@@ -351,6 +353,45 @@ mod tests {
             let text = EXPORTED.replace("image: web", &format!("image: web, env: [{variable}]"));
             let error = parse(text.as_bytes(), Path::new("web.yaml"), "n1").unwrap_err();
             assert!(error.contains(expected) && !error.contains("MARK"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_raised_release_changes_a_pod_only_with_its_manifest() {
+        let (manifests, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let text = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {resources: {requests: {cpu: 1, memory: 1Gi}},
+            containers: [{name: c, image: i, resources: {limits: {cpu: 1, memory: 1Gi}}}]}}";
+        let start_kubelet = |text: &str| {
+            let path = manifests.path().join("p.yaml");
+            std::fs::write(&path, text).unwrap();
+            let mut parsed = load_checkpoint(root.path()).unwrap();
+            read(&files(manifests.path()).unwrap(), &mut parsed, "n1", |_, error| panic!("{error}"));
+            save_checkpoint(root.path(), &[(&path, &*parsed[&path])]).unwrap();
+            parsed[&path].clone()
+        };
+        let running = start_kubelet(text);
+        assert_eq!(crate::spec::qos(&running), "Burstable");
+
+        api::Release::V1_37.serve();
+        assert_eq!(start_kubelet(text), running);
+        assert_eq!(crate::spec::qos(&start_kubelet(&format!("{text}\n"))), "Guaranteed");
+    }
+
+    #[test]
+    fn a_manifest_may_project_no_trust_bundle_or_certificate() {
+        api::Release::V1_37.serve();
+        for (source, kind) in [
+            ("clusterTrustBundle: {name: b, path: p}", "clustertrustbundles"),
+            (
+                "podCertificate: {signerName: a.io/s, keyType: ED25519, credentialBundlePath: p}",
+                "podcertificates",
+            ),
+        ] {
+            let volumes =
+                format!("volumes: [{{name: v, projected: {{sources: [{{{source}}}]}}}}], containers");
+            let parsed =
+                parse(EXPORTED.replace("containers", &volumes).as_bytes(), Path::new("p.yaml"), "n1");
+            assert_eq!(parsed.map(drop), Err(format!("static pods may not reference {kind}")));
         }
     }
 }

@@ -32,6 +32,8 @@ pub(crate) fn merge_with_stored(pod: &Pod, generated: &PodStatus, may_run: bool)
     status.node_allocatable_resource_claim_statuses.clone_from(&api.node_allocatable_resource_claim_statuses);
     status.nominated_node_name.clone_from(&api.nominated_node_name);
     status.resize.clone_from(&api.resize);
+    // The class is immutable, and a mirror pod may have got it by the rules of another release.
+    status.qos_class = api.qos_class.or(status.qos_class);
     status.start_time = api.start_time.or(status.start_time);
     let keeps_phase = if is_terminal_phase(api.phase.as_deref()) {
         status.phase != api.phase && !mirror::is_mirror(pod)
@@ -182,5 +184,20 @@ mod tests {
         assert_eq!((early.phase.as_deref(), early.reason), (Some("Running"), None));
         assert_eq!(early.conditions.unwrap()[0].type_, "example.com/gate");
         assert_eq!(merge_with_stored(&pod, &generated, false).phase.as_deref(), Some("Failed"));
+    }
+
+    #[test]
+    fn a_patch_keeps_the_qos_class_and_unknown_fields() {
+        let stored = |phase| {
+            json!({"metadata": {"uid": "u"}, "status": {"phase": phase, "qosClass": "Guaranteed", "later": 1,
+                "conditions": [{"type": "example.com/gate", "status": "True", "later": 2}]}})
+        };
+        let pod: Pod = serde_json::from_value(stored("Pending")).unwrap();
+        let merged =
+            merge_with_stored(&pod, &status(json!({"phase": "Running", "qosClass": "Burstable"})), true);
+
+        let patch = patch("u", pod.status.as_ref().unwrap(), &merged).unwrap();
+        let schema = &api::resource::find("", "v1", "pods").unwrap().schema;
+        assert_eq!(api::patch::strategic(&stored("Pending"), &patch, schema).unwrap(), stored("Running"));
     }
 }

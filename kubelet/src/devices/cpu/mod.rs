@@ -179,7 +179,8 @@ fn exclusive(record: &DeviceState) -> CpuSet {
 pub(super) fn exclusive_count(pod: &Pod, container: &Container) -> usize {
     let requests = api::pod::parsed(container.resources.as_ref().and_then(|own| own.requests.as_ref()));
     let milli = requests.get("cpu").map_or(0, |cpu| cpu.milli());
-    let pod_level = spec::of(pod).resources.as_ref().is_some_and(|own| *own != Default::default());
+    let own = spec::of(pod).resources.iter().flat_map(|own| [&own.requests, &own.limits]);
+    let pod_level = own.flatten().any(|amounts| !amounts.is_empty());
     let is_due = spec::qos(pod) == "Guaranteed" && !pod_level && milli % 1000 == 0;
     if is_due { usize::try_from(milli / 1000).unwrap_or_default() } else { 0 }
 }
