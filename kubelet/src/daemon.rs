@@ -85,6 +85,9 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     let watched = pods.clone();
     let cache = own.on_change(move |change| watched.changed(change)).start(drain);
     drain.spawn_until_drain("relist", pleg::run(pods.clone(), cache.clone(), drain.clone()));
+    if api::Gate::PodsAPI.is_enabled() {
+        server::pods_api::serve(pods.clone(), cache.clone(), drain);
+    }
     let check = health.check("pods");
     drain.spawn_until_drain("first list of pods", async move {
         cache.synced().await;

@@ -1,6 +1,8 @@
 //! The device manager: device plugins, DRA drivers and exclusive CPUs. Upstream: `devicemanager`, `dra` and
 //! `cpumanager` in `pkg/kubelet/cm`.
 
+pub(crate) mod sockets;
+
 mod alignment;
 mod authority;
 mod cdi;
@@ -10,7 +12,6 @@ mod edits;
 mod flags;
 mod plugin;
 mod pod_resources;
-mod sockets;
 mod state;
 #[cfg(test)]
 mod tests;

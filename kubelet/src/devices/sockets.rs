@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::authority;
 
-/// The file name of both servers' sockets.
+/// The file name of the sockets for device plugins and pod resources.
 pub(super) const KUBELET: &str = "kubelet.sock";
 /// The limit on open connections of one server; further clients wait.
 const MAX_CONNECTIONS: usize = 256;
@@ -48,7 +48,7 @@ fn listen(socket: &Path, clear: bool) -> io::Result<UnixListener> {
 }
 
 /// Serves on `socket` until the drain. For `clear`, see [`listen`].
-pub(super) fn serve(socket: &Path, clear: bool, routes: Routes, drain: &Drain) -> io::Result<()> {
+pub(crate) fn serve(socket: &Path, clear: bool, routes: Routes, drain: &Drain) -> io::Result<()> {
     let listener = listen(socket, clear)?;
     let (connections, permits) = (drain.clone(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     drain.spawn_until_drain("socket", async move {
@@ -56,7 +56,7 @@ pub(super) fn serve(socket: &Path, clear: bool, routes: Routes, drain: &Drain) -
             let (read, write) = match listener.accept().await {
                 Ok((stream, _)) => stream.into_split(),
                 Err(error) => {
-                    warn!(%error, "cannot accept a connection on a kubelet.sock");
+                    warn!(%error, "cannot accept a connection on a socket of the kubelet");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
                 }
@@ -66,7 +66,7 @@ pub(super) fn serve(socket: &Path, clear: bool, routes: Routes, drain: &Drain) -
             let connection = server.serve_connection(stream, TowerToHyperService::new(routes.clone()));
             connections.spawn_until_drain("socket connection", async move {
                 if let Err(error) = connection.await {
-                    debug!(%error, "connection to a kubelet.sock failed");
+                    debug!(%error, "connection to a socket of the kubelet failed");
                 }
                 drop(permit);
             });

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::RwLock;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::cri::message::{RuntimeFeatures, RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
 use crate::cri::{Runtime, config};
@@ -40,6 +40,8 @@ pub(crate) struct NodeState {
     pub(crate) health: Arc<RwLock<RuntimeHealth>>,
     /// Triggers an update of the Node's status before the next interval.
     pub(crate) status_changed: Arc<Notify>,
+    /// Marks each change of a pod or of its status, for the watches of the pods API.
+    pub(crate) pods_changed: watch::Sender<()>,
     pub(crate) sandboxes: sandbox_health::SandboxHealth,
     /// Beats with each relist of the PLEG.
     pub(crate) heartbeat: Heartbeat,

@@ -139,6 +139,8 @@ impl PodWorkers {
             self.shared.allocations.release(uid);
         }
         let mut workers = self.workers.lock();
+        // Readers wait for the lock, and so see what follows.
+        self.shared.node.pods_changed.send_replace(());
         let Some(handle) = workers.get_mut(uid) else {
             workers.insert(uid.to_owned(), self.spawn(uid, desired));
             return;
@@ -223,6 +225,15 @@ impl PodWorkers {
         let mut pods: Vec<_> = pods.collect();
         pods.sort_by_key(|pod| pod.key());
         pods
+    }
+
+    /// The pods that are to run here, each with its worker's latest report.
+    pub(crate) fn reports(&self) -> Vec<(Arc<Pod>, Report)> {
+        let report = |handle: &Handle| {
+            let pod = handle.desired.borrow().pod_to_run()?;
+            Some((pod, handle.reports.borrow().clone()))
+        };
+        self.workers.lock().values().filter_map(report).collect()
     }
 
     /// The admitted pods whose containers may run, terminating ones included, with their allocated resources.

@@ -1,5 +1,6 @@
 //! The kubelet API: logs, exec, attach, port-forward, stats and metrics. Upstream: `pkg/kubelet/server`.
 
+pub(crate) mod pods_api;
 pub(crate) mod sandbox_check;
 
 mod accounting;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use process::Backoff;
 use proto::dra_health::dra_resource_health_client::DraResourceHealthClient;
 use proto::dra_health::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest};
+use proto::dra_health_v1::dra_resource_health_client::DraResourceHealthClient as HealthV1Client;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -30,6 +31,8 @@ use crate::spec::budget::truncated;
 const V1: &str = "v1.DRAPlugin";
 /// Has the messages of v1, except for one optional field of a response.
 const V1BETA1: &str = "v1beta1.DRAPlugin";
+/// A driver that does not register this is asked for v1alpha1, which older ones serve without registering it.
+const HEALTH_V1: &str = "v1.DRAResourceHealth";
 /// A driver that is back within this time, as in an update of its DaemonSet, keeps its ResourceSlices.
 const WIPE_DELAY: Duration = Duration::from_secs(30);
 /// The interval between checks of a driver's socket, and between attempts to watch its health.
@@ -156,7 +159,8 @@ impl Handler for DraDrivers {
             self.change_driver(name, |driver| {
                 driver.instances.push((plugin.clone(), ended.clone().drop_guard()));
             });
-            let watch = self.clone().watch_health(name.clone(), socket.clone());
+            let has_health_v1 = services.iter().any(|service| service == HEALTH_V1);
+            let watch = self.clone().watch_health(name.clone(), socket.clone(), has_health_v1);
             self.0.drain.spawn_until_drain("DRA health", async move {
                 ended.run_until_cancelled(watch).await;
             });
@@ -246,12 +250,16 @@ impl DraDrivers {
         Ok(())
     }
 
-    async fn watch_health(self, name: String, socket: PathBuf) {
+    async fn watch_health(self, name: String, socket: PathBuf, has_v1: bool) {
         loop {
             let watch = async {
-                let mut client = DraResourceHealthClient::new(grpc::connect(&socket));
-                let mut reports =
-                    client.node_watch_resources(NodeWatchResourcesRequest {}).await?.into_inner();
+                let (channel, request) = (grpc::connect(&socket), NodeWatchResourcesRequest {});
+                let response = if has_v1 {
+                    HealthV1Client::new(channel).node_watch_resources(request).await
+                } else {
+                    DraResourceHealthClient::new(channel).node_watch_resources(request).await
+                };
+                let mut reports = response?.into_inner();
                 while let Some(response) = reports.message().await? {
                     if self.0.drivers.report(&name, &socket, response.devices, Instant::now()) {
                         self.0.wake_pods_with_claims();

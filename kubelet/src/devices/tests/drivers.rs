@@ -272,3 +272,23 @@ async fn a_driver_may_serve_only_v1beta1() {
     devices.release("p").await.unwrap();
     assert_eq!(driver.calls(), ["prepare u1", "unprepare u1"]);
 }
+
+#[tokio::test]
+async fn health_v1_is_used_if_the_driver_registers_it() {
+    let host = Host::new();
+    let driver = FakeDriver::default();
+    let devices = driver.kubelet(&host, "1").await;
+    let to_v1alpha1 = |mut request: axum::extract::Request| {
+        *request.uri_mut() = request.uri().path().replace("v1", "v1alpha1").parse().unwrap();
+        request
+    };
+    let service = tower::util::MapRequest::new(DraResourceHealthServer::new(driver), to_v1alpha1);
+    let router =
+        Announcement(["DRAPlugin", DRIVER, "v1.DRAPlugin,v1alpha1.DRAResourceHealth,v1.DRAResourceHealth"])
+            .routes()
+            .into_axum_router()
+            .route_service("/v1.DRAResourceHealth/{method}", service);
+
+    let _server = host.serve("plugins_registry/dra.sock", router.into());
+    registered(&devices).await;
+}

@@ -138,8 +138,9 @@ struct Announcement([&'static str; 3]);
 #[tonic::async_trait]
 impl Registration for Announcement {
     async fn get_info(&self, _: tonic::Request<InfoRequest>) -> Reply<PluginInfo> {
-        let [r#type, name, version] = self.0.map(str::to_owned);
-        let (endpoint, supported_versions) = (String::new(), vec![version]);
+        let [r#type, name, versions] = self.0.map(str::to_owned);
+        let (endpoint, supported_versions) =
+            (String::new(), versions.split(',').map(str::to_owned).collect());
         Ok(PluginInfo { r#type, name, endpoint, supported_versions }.into())
     }
 

@@ -8,6 +8,7 @@ mod eviction;
 mod extreme;
 mod fixture;
 mod lifecycle;
+mod pods_api;
 mod recovery;
 mod resize;
 mod shutdown;

@@ -64,6 +64,7 @@ impl PodWorker {
         self.status = Some(status.clone());
         let finished = self.released;
         self.reports.send_replace(Report { status: Some(status), may_run, finished });
+        self.shared.node.pods_changed.send_replace(());
     }
 
     /// Reports the status of a pod whose containers may still run.
