@@ -317,9 +317,22 @@ pub(crate) struct ProbeResults {
 
 /// Whether the pod needs a new sandbox, and the attempt number that it would have.
 pub(crate) fn sandbox_needed(spec: &PodSpec, observed: &Observed) -> Option<u32> {
-    let Some(newest) = observed.sandboxes.first() else { return Some(0) };
+    sandbox_problem(spec, observed).map(|_| observed.sandboxes.first().map_or(0, |newest| newest.attempt + 1))
+}
+
+/// Why the pod needs a new sandbox, in upstream's words.
+pub(crate) fn sandbox_problem(spec: &PodSpec, observed: &Observed) -> Option<&'static str> {
+    let Some(newest) = observed.sandboxes.first() else { return Some("no pod sandbox exists") };
     let on_host = spec::on_host_network(spec);
-    let several = observed.sandboxes.iter().filter(|sandbox| sandbox.ready).count() > 1;
-    let usable = newest.ready && newest.host_network == on_host && (on_host || !newest.addresses.is_empty());
-    (several || !usable).then_some(newest.attempt + 1)
+    if observed.sandboxes.iter().filter(|sandbox| sandbox.ready).count() > 1 {
+        Some("multiple pod sandboxes are ready and need to be reconciled")
+    } else if !newest.ready {
+        Some("pod sandbox is not ready")
+    } else if newest.host_network != on_host {
+        Some("network namespace mode changed and sandbox needs to be recreated")
+    } else if !on_host && newest.addresses.is_empty() {
+        Some("pod sandbox has no IP address")
+    } else {
+        None
+    }
 }

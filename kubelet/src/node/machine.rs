@@ -125,6 +125,16 @@ pub(crate) fn info(runtime: &str, runtime_version: &str) -> NodeSystemInfo {
     }
 }
 
+/// Whether the kubelet runs in a user namespace, as on a rootless node.
+pub(crate) fn is_in_user_namespace() -> bool {
+    // A kernel without user namespaces lacks the file.
+    std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !is_initial_uid_map(&map))
+}
+
+fn is_initial_uid_map(map: &str) -> bool {
+    map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,5 +146,11 @@ mod tests {
             Some(NodeSwapStatus { capacity: Some(2 << 20) })
         );
         assert_eq!(swap("SwapTotal:  0 kB"), None);
+    }
+
+    #[test]
+    fn only_the_initial_user_namespace_maps_all_ids() {
+        let maps = ["         0          0 4294967295\n", "0 1000 1\n1 100000 65536\n", ""];
+        assert_eq!(maps.map(is_initial_uid_map), [true, false, false]);
     }
 }

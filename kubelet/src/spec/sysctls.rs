@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use api::Release;
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::rejection::Rejection;
@@ -21,6 +22,8 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+/// Safe from Kubernetes 1.37.
+const SAFE_SINCE_1_37: [&str; 2] = ["net.ipv4.tcp_notsent_lowat", "net.ipv4.tcp_slow_start_after_idle"];
 const NETWORK: &str = "net.";
 const NAMESPACED: [&str; 5] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue.", NETWORK];
 
@@ -61,12 +64,14 @@ pub(crate) fn normalize(name: &str) -> String {
 }
 
 /// Rejects a sysctl that is not allowed, or that would be set in a namespace of the node.
-pub(crate) fn check(pod_spec: &PodSpec, allowed: &[Pattern]) -> Result<(), Rejection> {
+pub(crate) fn check(pod_spec: &PodSpec, allowed: &[Pattern], release: Release) -> Result<(), Rejection> {
     for sysctl in pod_spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten()) {
         let name = normalize(&sysctl.name);
         let forbid =
             |why: &str| Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: {name:?} {why}")));
-        if !SAFE.contains(&name.as_str()) && !allowed.iter().any(|pattern| pattern.matches(&name)) {
+        let is_safe = SAFE.contains(&name.as_str())
+            || (release >= Release::V1_37 && SAFE_SINCE_1_37.contains(&name.as_str()));
+        if !is_safe && !allowed.iter().any(|pattern| pattern.matches(&name)) {
             return forbid("not allowlisted");
         }
         let (namespace, on_host) = if name.starts_with(NETWORK) {
@@ -102,7 +107,7 @@ mod tests {
             let context = json!({"sysctls": [{"name": name, "value": "1"}]});
             let spec =
                 serde_json::from_value(json!({"containers": [], host: true, "securityContext": context}));
-            let verdict = check(&spec.unwrap(), &[allowed.parse().unwrap()]);
+            let verdict = check(&spec.unwrap(), &[allowed.parse().unwrap()], Release::V1_36);
             assert_eq!(verdict.is_ok(), passes, "{name} {allowed} {host}");
         }
     }
@@ -118,6 +123,17 @@ mod tests {
     fn a_dot_in_an_interface_name_survives() {
         for name in ["net/ipv4/conf/eth0.100/rp_filter", "net.ipv4.conf.eth0/100.rp_filter"] {
             assert_eq!(normalize(name), "net.ipv4.conf.eth0/100.rp_filter");
+        }
+    }
+
+    #[test]
+    fn two_tcp_sysctls_are_safe_from_1_37() {
+        for name in ["net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat"] {
+            let spec =
+                json!({"containers": [], "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
+            let spec = serde_json::from_value(spec).unwrap();
+            let passes = [Release::V1_36, Release::V1_37].map(|release| check(&spec, &[], release).is_ok());
+            assert_eq!(passes, [false, true], "{name}");
         }
     }
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{StatusInputs, by_name, condition, restart_all};
+use crate::cri::observed::sandbox_problem;
 use crate::spec;
 
 /// There is a sandbox with an address, so containers can be started.
@@ -43,17 +44,19 @@ fn false_with(reason: &'static str, message: String) -> ConditionValue {
 }
 
 /// All conditions: other writers' first, then the kubelet's.
-pub(crate) fn generate(
-    inputs: &StatusInputs<'_>,
-    status: &PodStatus,
-    has_sandbox: bool,
-) -> Vec<PodCondition> {
+pub(crate) fn generate(inputs: &StatusInputs<'_>, status: &PodStatus) -> Vec<PodCondition> {
     let others = inputs.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let mut conditions: Vec<_> =
         others.filter(|condition| !is_kubelet_owned(&condition.type_)).cloned().collect();
     let containers = containers_ready(spec::of(inputs.pod), status);
     let ready = ready(spec::of(inputs.pod), &containers, &conditions);
-    let sandbox = ConditionValue { status: has_sandbox, ..TRUE };
+    let sandbox = match sandbox_problem(spec::of(inputs.pod), inputs.observed) {
+        None => TRUE,
+        Some(problem) if api::Release::V1_37.is_reached() => {
+            false_with("PodSandboxNotReady", problem.to_owned())
+        }
+        Some(_) => ConditionValue { status: false, ..TRUE },
+    };
     let generated = [
         (READY_TO_START, sandbox),
         (INITIALIZED, initialized(inputs, status)),

@@ -26,7 +26,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::cri::observed::{Observed, ProbeResults, RunState, sandbox_needed};
+use crate::cri::observed::{Observed, ProbeResults, RunState};
 use crate::spec::{self, Role, is_terminal_phase};
 use allocation::Unactuated;
 
@@ -66,8 +66,7 @@ pub(crate) fn generate(inputs: &StatusInputs<'_>) -> PodStatus {
     };
     set_phase(inputs, &mut status);
     set_addresses(inputs, &mut status);
-    let needs_sandbox = sandbox_needed(pod_spec, inputs.observed).is_some();
-    status.conditions = Some(conditions::generate(inputs, &status, !needs_sandbox));
+    status.conditions = Some(conditions::generate(inputs, &status));
     status
 }
 

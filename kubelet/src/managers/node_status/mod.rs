@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::Release;
 use client::{Client, Error, Key, Object, PatchKind};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -18,7 +19,7 @@ use k8s_openapi::api::core::v1::{
     NodeRuntimeHandlerFeatures, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -221,7 +222,10 @@ impl NodeStatusUpdater {
         new: &NodeStatus,
         is_live: bool,
     ) -> Result<Node, Error> {
-        let Some(mut patch) = merge::patch(node.uid(), old, new) else { return Ok(node.clone()) };
+        let in_user_namespace = Release::V1_37.is_reached().then(machine::is_in_user_namespace);
+        let Some(mut patch) = status_patch(node.uid(), old, new, in_user_namespace) else {
+            return Ok(node.clone());
+        };
         if !is_live {
             patch["metadata"]["resourceVersion"] = json!(node.metadata.resource_version);
         }
@@ -357,6 +361,23 @@ fn handler(handler: RuntimeHandler) -> NodeRuntimeHandler {
     NodeRuntimeHandler { name: Some(handler.name), features }
 }
 
+/// The patch of a Node's status. The typed Node lacks `runningInUserNamespace`, so the field is part of every write,
+/// and never the reason for one.
+fn status_patch(
+    uid: &str,
+    old: &NodeStatus,
+    new: &NodeStatus,
+    in_user_namespace: Option<bool>,
+) -> Option<Value> {
+    let patch = merge::patch(uid, old, new);
+    let Some(in_user_namespace) = in_user_namespace else { return patch };
+
+    // The first write after the registration may have no other change.
+    let mut patch = patch.unwrap_or_else(|| json!({"metadata": {"uid": uid}}));
+    patch["status"]["nodeInfo"]["runningInUserNamespace"] = in_user_namespace.into();
+    Some(patch)
+}
+
 /// Whether the statuses differ in anything but heartbeat times.
 fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
     let timeless = |status: &NodeStatus| {
@@ -381,6 +402,25 @@ mod tests {
         assert!(delays.iter().all(|delay| (150..=300).contains(&delay.as_secs())));
         assert!(delays.iter().any(|delay| *delay != delays[0]));
         assert_eq!(report_delay(false).as_secs(), 300);
+    }
+
+    #[test]
+    fn a_status_patch_adds_the_user_namespace_and_keeps_unknown_fields() {
+        let status = |version, ready| {
+            json!({"later": 1, "nodeInfo": {"kubeletVersion": version, "later": 2},
+                "conditions": [{"type": "Ready", "status": ready, "later": 3}]})
+        };
+        let [old, mut new] = [status("v1", "False"), status("v2", "True")];
+        let typed = |status: &Value| serde_json::from_value::<NodeStatus>(status.clone()).unwrap();
+        assert_eq!(status_patch("u", &typed(&old), &typed(&old), None), None);
+        assert!(status_patch("u", &typed(&old), &typed(&old), Some(false)).is_some());
+
+        let patch = status_patch("u", &typed(&old), &typed(&new), Some(false)).unwrap();
+        let schema = &api::resource::find("", "v1", "nodes").unwrap().schema;
+        let stored = api::patch::strategic(&json!({"metadata": {}, "status": old}), &patch, schema).unwrap();
+        assert!(!has_changed(&typed(&stored["status"]), &typed(&new)));
+        new["nodeInfo"]["runningInUserNamespace"] = false.into();
+        assert_eq!(stored["status"], new);
     }
 
     struct Upgraded;

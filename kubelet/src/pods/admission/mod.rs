@@ -119,7 +119,7 @@ impl Admission {
         }
         size::check(pod)?;
         predicates::operating_system(pod)?;
-        sysctls::check(spec::of(pod), &shared.settings.allowed_unsafe_sysctls)?;
+        sysctls::check(spec::of(pod), &shared.settings.allowed_unsafe_sysctls, api::Release::served())?;
         if predicates::needs_strict_groups(spec::of(pod)) {
             let runtime =
                 retry(shared, pod, || shared.runtime.status(StatusRequest { verbose: false })).await;

@@ -204,3 +204,18 @@ fn an_init_container_that_runs_again_does_not_get_the_status_rejected() {
         assert!(summary(&merged, "Ready").starts_with("False"));
     }
 }
+
+#[test]
+fn a_missing_sandbox_is_explained_from_1_37() {
+    let shown = |sandboxes| {
+        let observed = Observed { sandboxes, containers: Vec::new() };
+        let status = status_of(&with_init("Always"), &PodStatus::default(), &observed, &HashMap::new());
+        summary(&status, conditions::READY_TO_START)
+    };
+    assert_eq!(shown(vec![]), "False");
+
+    api::Release::V1_37.serve();
+    assert_eq!(shown(vec![]), "False: PodSandboxNotReady: no pod sandbox exists");
+    assert_eq!(shown(vec![sandbox(false)]), "False: PodSandboxNotReady: pod sandbox is not ready");
+    assert_eq!(shown(vec![sandbox(true)]), "True");
+}
