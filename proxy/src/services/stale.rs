@@ -89,14 +89,14 @@ impl Frontends {
         self.0.values().any(|targets| targets.is_sticky)
     }
 
-    /// Whether a UDP flow leads to an endpoint that no longer serves while others do. A flow that began before its
+    /// Whether a UDP flow leads to an endpoint that no longer serves, even if it was the last. A flow that began before its
     /// Service existed leads to the Service's own address.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        if flow.protocol != libc::IPPROTO_UDP {
-            return false;
-        }
-        let targets = self.targets("udp", flow.to).filter(|targets| !targets.serving.is_empty());
-        targets.is_some_and(|targets| !targets.serving.contains(&flow.answered_by))
+        flow.protocol == libc::IPPROTO_UDP && self.is_stale_udp(flow.to, flow.answered_by)
+    }
+
+    fn is_stale_udp(&self, to: SocketAddr, endpoint: SocketAddr) -> bool {
+        self.targets("udp", to).is_some_and(|targets| !targets.serving.contains(&endpoint))
     }
 
     /// The commands that delete the stale entries of a listing from `map`. Each is added first, because one that has expired since the
@@ -190,5 +190,15 @@ mod tests {
             "add element m { 10.0.0.2 . 10.96.0.20 . tcp . 80 : 10.244.1.6 . 8080 }\n\
              delete element m { 10.0.0.2 . 10.96.0.20 . tcp . 80 }\n"
         );
+    }
+
+    #[test]
+    fn a_udp_flow_is_stale_once_the_last_endpoint_is_gone() {
+        let [service, other, endpoint] = ["10.96.0.20:53", "10.96.0.21:53", "10.244.1.5:53"]
+            .map(|text| text.parse::<SocketAddr>().unwrap());
+        let frontend = ("udp".to_owned(), Some(service.ip()), service.port());
+        let frontends = Frontends(BTreeMap::from([(frontend, Arc::default())]));
+
+        assert_eq!([service, other].map(|to| frontends.is_stale_udp(to, endpoint)), [true, false]);
     }
 }
