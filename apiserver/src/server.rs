@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
+use api::Gate;
 use axum::Router;
 use process::{Drain, Health};
 
@@ -32,7 +33,9 @@ pub(crate) fn build(
     store.encryption.start(&health, drain);
     // The caches run until the process exits: requests that finish during the drain still read them.
     let caches = Caches::start(store.clone(), &Drain::new());
-    let egress = Arc::new(Egress::new(&settings.kubelet, caches.clone(), drain.clone())?);
+    let balances_webhooks =
+        settings.aggregation.enable_aggregator_routing && Gate::WebhookRoundTripLoadBalancing.is_enabled();
+    let egress = Arc::new(Egress::new(&settings.kubelet, balances_webhooks, caches.clone(), drain.clone())?);
     let enabled =
         runtime_config::enabled(&settings.serving.runtime_config).context("invalid --runtime-config")?;
     let scheme = Arc::new(Scheme::new(enabled, settings.aggregation.resource_metrics, egress.clone()));

@@ -1,4 +1,4 @@
-//! `CertificateApproval`, `CertificateSigning` and `CertificateSubjectRestriction`.
+//! `CertificateApproval`, `CertificateSigning`, `ClusterTrustBundleAttest` and `CertificateSubjectRestriction`.
 
 use api::json::JsonExt;
 use base64::Engine;
@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::{Attributes, Context, Operation, Outcome, Plugin};
-use crate::request::Access;
+use crate::registry::meta::changes_only_collected;
 
 const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
@@ -73,15 +73,31 @@ impl Plugin for SignerPermission {
             return Ok(());
         }
         let signer = old["spec"]["signerName"].str();
-        let domain = signer.split('/').next().unwrap_or_default();
-        for name in [signer.to_owned(), format!("{domain}/*")] {
-            let access = Access { name, ..Access::new(self.verb, GROUP, "*", "signers") };
-            if context.authorizer.authorize(attributes.user, &access).await?.allowed {
-                return Ok(());
-            }
+        if context.authorizer.may_use_signer(attributes.user, self.verb, signer).await? {
+            return Ok(());
         }
         let why = format!("user not permitted to {} requests with signerName {signer:?}", self.verb);
         Err(attributes.forbidden(request, why))
+    }
+}
+
+/// Requires the permission to `attest` for the signer of a ClusterTrustBundle.
+pub(super) struct ClusterTrustBundleAttest;
+
+impl Plugin for ClusterTrustBundleAttest {
+    fn handles(&self, attributes: &Attributes<'_>) -> bool {
+        attributes.is(GROUP, "clustertrustbundles") && attributes.writes()
+    }
+
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, bundle: &Value) -> Outcome {
+        let signer = bundle["spec"]["signerName"].str();
+        if signer.is_empty()
+            || attributes.old.is_some_and(|old| changes_only_collected(bundle, old))
+            || context.authorizer.may_use_signer(attributes.user, "attest", signer).await?
+        {
+            return Ok(());
+        }
+        Err(attributes.forbidden(bundle, format!("user not permitted to attest for signerName {signer:?}")))
     }
 }
 

@@ -12,10 +12,11 @@ use serde_json::Value;
 use super::event_rate_limit::EventRateLimit;
 use super::image_policy::ImagePolicyWebhook;
 use super::limited_resources::LimitedResources;
+use super::manifests::Manifests;
 use super::node_selector::PodNodeSelector;
 use super::pod_security::PodSecurity;
 use super::toleration_restriction::PodTolerationRestriction;
-use super::webhook;
+use super::{policy, webhook};
 use crate::egress::credentials::Credentials;
 use crate::egress::webhook::Client;
 use crate::settings::{read_document, typed};
@@ -31,6 +32,8 @@ pub(super) struct Configuration {
     pub(super) limited_resources: LimitedResources,
     pub(super) mutating_webhooks: webhook::Mutating,
     pub(super) validating_webhooks: webhook::Validating,
+    pub(super) mutating_policies: policy::Mutating,
+    pub(super) validating_policies: policy::Validating,
     /// The names of the plugins that the file configures.
     pub(super) configured: BTreeSet<String>,
 }
@@ -104,8 +107,22 @@ impl Configuration {
                     typed(document, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])?;
                 self.limited_resources.validate()?;
             }
-            webhook::Mutating::NAME => self.mutating_webhooks.0 = webhook_client(document)?,
-            "ValidatingAdmissionWebhook" => self.validating_webhooks.0 = webhook_client(document)?,
+            name @ webhook::Mutating::NAME => {
+                let (client, manifests) = webhooks(name, document, &["mutatingwebhookconfigurations"])?;
+                self.mutating_webhooks = webhook::Mutating { client, manifests };
+            }
+            name @ "ValidatingAdmissionWebhook" => {
+                let (client, manifests) = webhooks(name, document, &["validatingwebhookconfigurations"])?;
+                self.validating_webhooks = webhook::Validating { client, manifests };
+            }
+            name @ policy::Mutating::NAME => {
+                let plurals = &["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];
+                self.mutating_policies.manifests = policies(name, document, plurals)?;
+            }
+            name @ "ValidatingAdmissionPolicy" => {
+                let plurals = &["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
+                self.validating_policies.manifests = policies(name, document, plurals)?;
+            }
             _ => bail!("no plugin of this name takes a configuration"),
         }
         ensure!(self.configured.insert(entry.name), "the plugin is configured twice");
@@ -113,17 +130,39 @@ impl Configuration {
     }
 }
 
-fn webhook_client(document: Value) -> anyhow::Result<Client> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase", deny_unknown_fields)]
+fn webhooks(
+    plugin: &str,
+    document: Value,
+    plurals: &'static [&'static str],
+) -> anyhow::Result<(Client, Manifests)> {
+    #[derive(Default, Deserialize)]
+    #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
     struct WebhookAdmission {
         kube_config_file: PathBuf,
+        static_manifests_dir: PathBuf,
     }
 
-    let WebhookAdmission { kube_config_file } =
+    let WebhookAdmission { kube_config_file, static_manifests_dir } =
         typed(document, "WebhookAdmissionConfiguration", &["apiserver.config.k8s.io/v1"])?;
+    let manifests = Manifests::load(plugin, &static_manifests_dir, plurals)?;
+    if kube_config_file.as_os_str().is_empty() {
+        return Ok((Client::default(), manifests));
+    }
+
     ensure!(kube_config_file.is_absolute(), "kubeConfigFile must be an absolute path");
-    Credentials::load(&kube_config_file).map(Client::new)
+    Ok((Client::new(Credentials::load(&kube_config_file)?), manifests))
+}
+
+fn policies(plugin: &str, document: Value, plurals: &'static [&'static str]) -> anyhow::Result<Manifests> {
+    #[derive(Default, Deserialize)]
+    #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+    struct PolicyAdmission {
+        static_manifests_dir: PathBuf,
+    }
+
+    let PolicyAdmission { static_manifests_dir } =
+        typed(document, &format!("{plugin}Configuration"), &["apiserver.config.k8s.io/v1"])?;
+    Manifests::load(plugin, &static_manifests_dir, plurals)
 }
 
 /// The only field of a document that has no `kind` and `apiVersion`.
@@ -181,7 +220,10 @@ mod tests {
             )
         };
         let image_policy = json!({"kubeConfigFile": "a", "allowTTL": 1801});
+        let manifests = json!({"apiVersion": "apiserver.config.k8s.io/v1",
+            "kind": "MutatingAdmissionPolicyConfiguration", "staticManifestsDir": "/nonexistent"});
         for (plugins, expected) in [
+            (plugin("MutatingAdmissionPolicy", manifests), "needs Kubernetes 1.37"),
             (selectors(json!({"a": "b!=c"})), "a: invalid selector"),
             (selectors(json!({"clusterDefault": "b=c"})), "must be clusterDefaultNodeSelector or"),
             (whitelist(json!({"keys": "a", "operator": "Exists"})), "unknown field `keys`"),

@@ -1,9 +1,13 @@
 //! `DefaultStorageClass` and `DefaultIngressClass`.
 
+use std::cmp::Reverse;
+use std::sync::Arc;
+
 use api::json::JsonExt;
 use serde_json::Value;
 
 use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::storage::Object;
 
 /// Sets the default class on objects of one kind.
 pub(super) struct DefaultClass {
@@ -47,17 +51,28 @@ impl Plugin for DefaultClass {
             return Ok(());
         }
         let classes = context.caches.of(self.classes.0, self.classes.1).await?.list("");
-        let marked = classes.into_iter().filter_map(|class| {
-            let value = class.value();
-            let annotations = &value["metadata"]["annotations"];
-            let is_default = self.default_annotations.iter().any(|mark| annotations[*mark] == "true");
-            let created = value["metadata"]["creationTimestamp"].str().to_owned();
-            is_default.then(|| (std::cmp::Reverse(created), class.name.to_string()))
-        });
-        // The newest, and the first by name among equals.
-        if let Some((_, name)) = marked.min() {
+        if let Some(name) = self.effective(&classes) {
             object["spec"][self.field] = name.into();
         }
         Ok(())
     }
+}
+
+impl DefaultClass {
+    /// The newest of the classes that are marked as the default, and the first by name among equals.
+    fn effective(&self, classes: &[Arc<Object>]) -> Option<String> {
+        let marked = classes.iter().filter_map(|class| {
+            let value = class.value();
+            let annotations = &value["metadata"]["annotations"];
+            let is_default = self.default_annotations.iter().any(|mark| annotations[*mark] == "true");
+            let created = value["metadata"]["creationTimestamp"].str().to_owned();
+            is_default.then(|| (Reverse(created), class.name.to_string()))
+        });
+        marked.min().map(|(_, name)| name)
+    }
+}
+
+/// The name of the StorageClass that a claim without one would get.
+pub(crate) fn default_storage_class(classes: &[Arc<Object>]) -> Option<String> {
+    STORAGE.effective(classes)
 }

@@ -19,6 +19,7 @@ mod image_policy;
 mod ingress_warnings;
 mod limit_ranger;
 mod limited_resources;
+mod manifests;
 mod matching;
 mod namespace_exists;
 mod namespace_lifecycle;
@@ -45,11 +46,13 @@ mod webhook;
 
 use std::sync::Arc;
 
+use api::json::JsonExt;
 use api::{FieldError, Resource};
 use futures_util::future::BoxFuture;
 use futures_util::future::FutureExt;
 use serde_json::Value;
 
+pub(crate) use self::default_class::default_storage_class;
 pub(crate) use self::ingress_warnings::served_class;
 use crate::auth::Authorizer;
 use crate::egress::Egress;
@@ -62,6 +65,7 @@ use crate::storage::{Caches, Store, Write};
 use configuration::Configuration;
 use event_rate_limit::EventRateLimit;
 use image_policy::ImagePolicyWebhook;
+use manifests::Manifests;
 use node_selector::PodNodeSelector;
 use reinvocation::Reinvocation;
 use toleration_restriction::PodTolerationRestriction;
@@ -231,6 +235,7 @@ fn plugins(
         ("RuntimeClass", Box::new(runtime_class::RuntimeClass), true),
         ("CertificateApproval", Box::new(certificates::APPROVAL), true),
         ("CertificateSigning", Box::new(certificates::SIGNING), true),
+        ("ClusterTrustBundleAttest", Box::new(certificates::ClusterTrustBundleAttest), true),
         ("CertificateSubjectRestriction", Box::new(certificates::CertificateSubjectRestriction), true),
         ("DefaultIngressClass", Box::new(default_class::INGRESS), true),
         ("IngressWarnings", Box::new(ingress_warnings::IngressWarnings), true),
@@ -238,20 +243,15 @@ fn plugins(
         ("PodTopologyLabels", Box::new(topology_labels::PodTopologyLabels), true),
         ("NodeDeclaredFeatureValidator", Box::new(declared_features::NodeDeclaredFeatureValidator), true),
         ("PodResizeValidator", Box::new(pod_resize::PodResizeValidator), true),
-        ("ValidatingAdmissionPolicy", Box::new(policy::Validating), true),
+        ("ValidatingAdmissionPolicy", Box::new(configuration.validating_policies), true),
         ("ValidatingAdmissionWebhook", Box::new(configuration.validating_webhooks), true),
         ("ResourceQuota", Box::new(resource_quota::ResourceQuota(configuration.limited_resources)), true),
     ]
 }
 
 /// `AlwaysAdmit`, and upstream's default plugins that only apply to alpha kinds, which are not served.
-const NO_OP_PLUGINS: [&str; 5] = [
-    "AlwaysAdmit",
-    "ClusterTrustBundleAttest",
-    "JobValidation",
-    "PodGroupProtection",
-    "PodGroupWorkloadExists",
-];
+const NO_OP_PLUGINS: [&str; 4] =
+    ["AlwaysAdmit", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 /// Upstream's plugins that are not implemented. They may be disabled, but not enabled.
 const UNIMPLEMENTED_PLUGINS: [&str; 2] = ["AlwaysDeny", "SecurityContextDeny"];
 /// The create handler does this plugin's write: see [`Chain::needs_namespace`].
@@ -262,6 +262,8 @@ pub(crate) struct Chain {
     plugins: Vec<Box<dyn DynPlugin>>,
     policies: Option<policy::Mutating>,
     webhooks: Option<webhook::Mutating>,
+    /// The manifests of the plugins that have a `staticManifestsDir`.
+    manifests: [Manifests; 4],
     provisions_namespaces: bool,
     charges_quota: bool,
     allows_privileged: bool,
@@ -276,6 +278,13 @@ impl Chain {
         let mut configuration = file.map(Configuration::load).transpose()?.unwrap_or_default();
         let configured = configuration.configured.clone();
         let webhooks = std::mem::take(&mut configuration.mutating_webhooks);
+        let policies = std::mem::take(&mut configuration.mutating_policies);
+        let manifests = [
+            webhooks.manifests.clone(),
+            policies.manifests.clone(),
+            configuration.validating_webhooks.manifests.clone(),
+            configuration.validating_policies.manifests.clone(),
+        ];
         let all = plugins(flags, configuration);
         let exists = |name: &str| {
             [policy::Mutating::NAME, webhook::Mutating::NAME, AUTO_PROVISION].contains(&name)
@@ -298,8 +307,9 @@ impl Chain {
             !is_enabled(ImagePolicyWebhook::NAME, false) || configured.contains(ImagePolicyWebhook::NAME),
             "the admission plugin ImagePolicyWebhook needs an imagePolicy in --admission-control-config-file"
         );
-        for (name, _, default) in &all {
-            if configured.contains(*name) && !is_enabled(*name, *default) {
+        let mutating = [(policy::Mutating::NAME, true), (webhook::Mutating::NAME, true)];
+        for (name, default) in all.iter().map(|(name, _, default)| (*name, *default)).chain(mutating) {
+            if configured.contains(name) && !is_enabled(name, default) {
                 tracing::warn!("the admission plugin {name} is configured but not enabled");
             }
         }
@@ -311,22 +321,37 @@ impl Chain {
             );
         }
         let webhooks = (!named(disable, webhook::Mutating::NAME)).then_some(webhooks);
-        let policies = (!named(disable, policy::Mutating::NAME)).then_some(policy::Mutating);
+        let policies = (!named(disable, policy::Mutating::NAME)).then_some(policies);
         let plugins = all
             .into_iter()
             .filter(|(name, _, default)| is_enabled(*name, *default))
             .map(|one| one.1)
             .collect();
         let charges_quota = !named(disable, "ResourceQuota");
+        manifests.iter().for_each(|manifests| manifests.watch(&context.egress.drain));
         Ok(Self {
             plugins,
             policies,
             webhooks,
+            manifests,
             provisions_namespaces: is_enabled(AUTO_PROVISION, false),
             charges_quota,
             allows_privileged: flags.allow_privileged,
             context,
         })
+    }
+
+    /// The names of the webhooks that come from files.
+    pub(crate) fn static_webhooks(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for objects in self.manifests.iter().filter_map(Manifests::current) {
+            for configuration in objects.configurations.values().map(|object| object.value()) {
+                names.extend(
+                    configuration["webhooks"].items().iter().map(|hook| hook["name"].str().to_owned()),
+                );
+            }
+        }
+        names
     }
 
     /// Whether `NamespaceAutoProvision` requires the namespace of a new object to be created first.

@@ -30,7 +30,7 @@ impl Plugin for NamespaceLifecycle {
             return attributes.operation == Operation::Delete;
         }
         let is_review = attributes.is("authorization.k8s.io", "localsubjectaccessreviews");
-        attributes.writes() && !attributes.namespace.is_empty() && !is_review
+        attributes.operation == Operation::Create && !attributes.namespace.is_empty() && !is_review
     }
 
     async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
@@ -56,7 +56,7 @@ impl NamespaceLifecycle {
         let name = attributes.namespace;
         let cache = context.caches.of("", "namespaces").await?;
         let mut namespace = cache.get("", name);
-        if namespace.is_none() && attributes.operation == Operation::Create {
+        if namespace.is_none() {
             tokio::time::sleep(MISSING_WAIT).await;
             namespace = cache.get("", name);
         }
@@ -74,7 +74,7 @@ impl NamespaceLifecycle {
                 stored.ok_or_else(missing)?.typed::<Namespace>().as_deref().is_some_and(is_terminating)
             }
         };
-        if !terminating || attributes.operation != Operation::Create {
+        if !terminating {
             return Ok(());
         }
         let why = format!("unable to create new content in namespace {name} because it is being terminated");

@@ -64,6 +64,18 @@ impl Authorizer {
         if decision.allowed { Ok(()) } else { Err(access.rejection(user, &decision.reason)) }
     }
 
+    /// Whether the user may `approve`, `sign` or `attest` for a signer, or for all signers of its domain.
+    pub(crate) async fn may_use_signer(&self, user: &User, verb: &str, signer: &str) -> Result<bool, Error> {
+        let domain = signer.split('/').next().unwrap_or_default();
+        for name in [signer.to_owned(), format!("{domain}/*")] {
+            let access = Access { name, ..Access::new(verb, "certificates.k8s.io", "*", "signers") };
+            if self.authorize(user, &access).await?.allowed {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The RBAC rules that apply to the user in a namespace.
     pub(crate) async fn rules(&self, user: &User, namespace: &str) -> Result<Vec<PolicyRule>, Error> {
         self.rbac.rules(&self.caches, user, namespace).await

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use api::Gate;
 use api::json::JsonExt;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::rbac::v1::PolicyRule;
@@ -113,7 +114,20 @@ impl NodeAuthorizer {
                 ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
                 _ => reject(""),
             },
-            ("certificates.k8s.io", "podcertificaterequests") => reject(""),
+            ("certificates.k8s.io", "podcertificaterequests") => match &*access.verb {
+                _ if !Gate::PodCertificateRequest.is_enabled() => reject(""),
+                _ if !access.subresource.is_empty() => {
+                    reject("nodes may not access the status subresource of PodCertificateRequests")
+                }
+                // The NodeRestriction admission plugin limits this to the node's own pods.
+                "create" => Ok(()),
+                "get" => related(Kind::CertificateRequest).await?,
+                "list" | "watch" if selects_node(node, access) => Ok(()),
+                "list" | "watch" => {
+                    reject("can only list/watch podcertificaterequests with nodeName field selector")
+                }
+                verb => Err(format!("nodes may not {verb} podcertificaterequests")),
+            },
             _ => return Ok(None),
         };
         Ok(Some(result))
@@ -147,6 +161,12 @@ impl NodeAuthorizer {
                     let found = caches.of("resource.k8s.io", "resourceslices").await?.get("", &access.name);
                     let slice = found.and_then(|object| object.typed::<ResourceSlice>());
                     slice.is_some_and(|slice| slice.spec.node_name.as_deref() == Some(node))
+                }
+                Kind::CertificateRequest => {
+                    let requests = caches.of("certificates.k8s.io", "podcertificaterequests").await?;
+                    requests
+                        .get(&access.namespace, &access.name)
+                        .is_some_and(|request| request.node() == node)
                 }
                 _ => direct(),
             };

@@ -2,9 +2,11 @@
 //!
 //! A line `role NAME` begins a role; `+label` marks it for aggregation, `=label` makes it the sum of the roles so
 //! marked. Its rules follow, indented: verbs; groups; resources; names, or verbs; paths. A line `bind NAME ROLE
-//! SUBJECT..` is a binding. Names with a slash live in a namespace.
+//! SUBJECT..` is a binding. Names with a slash live in a namespace. A line that ends with `if GATE` or `if RELEASE`
+//! holds only with that gate on, or from that release.
 
 use api::json::JsonExt;
+use api::{Gate, Release};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde_json::{Value, json};
 
@@ -14,7 +16,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 /// Every object of the policy: ClusterRoles, Roles, ClusterRoleBindings, RoleBindings.
 pub(crate) fn objects() -> Vec<Value> {
     let mut objects: Vec<Value> = Vec::new();
-    for line in POLICY.lines() {
+    for line in lines(holds) {
         if let Some(rule) = line.strip_prefix("  ") {
             let role = objects.last_mut().expect("a rule follows a role");
             role["rules"].as_array_mut().expect("roles begin with a list").push(parse_rule(rule));
@@ -37,6 +39,26 @@ pub(super) fn node_rules() -> Vec<PolicyRule> {
     let node = objects().into_iter().find(|object| object["metadata"]["name"] == "system:node");
     let rules = node.map(|mut node| node["rules"].take()).expect("there is a role for nodes");
     serde_json::from_value(rules).expect("policy.txt has valid rules")
+}
+
+/// The lines that are in force, without their conditions. A role's condition covers its rules.
+fn lines(holds: impl Fn(&str) -> bool) -> impl Iterator<Item = &'static str> {
+    let mut has_role = true;
+    POLICY.lines().filter_map(move |line| {
+        let (line, is_on) =
+            line.split_once(" if ").map_or((line, true), |(line, condition)| (line, holds(condition)));
+        if !line.starts_with(' ') {
+            has_role = is_on;
+        }
+        (is_on && has_role).then_some(line)
+    })
+}
+
+fn holds(condition: &str) -> bool {
+    match Gate::named(condition) {
+        Some(gate) => gate.is_enabled(),
+        None => condition.parse::<Release>().expect("a condition is a gate or a release").is_reached(),
+    }
 }
 
 fn role<'a>(name: &str, marks: impl Iterator<Item = &'a str>) -> Value {
@@ -122,4 +144,20 @@ fn controllers_binding() -> Value {
         "metadata": {"name": "windlass:controllers", "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"}},
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": "windlass:controllers"},
         "subjects": [{"kind": "User", "apiGroup": GROUP, "name": "system:kube-controller-manager"}]})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_release_has_no_conditional_line() {
+        assert!(lines(holds).eq(lines(|_| false)));
+    }
+
+    #[test]
+    fn a_role_that_is_left_out_takes_its_rules_and_its_binding_along() {
+        let mentions = |is_on: bool| lines(|_| is_on).filter(|line| line.contains("podcertificate")).count();
+        assert_eq!([mentions(false), mentions(true)], [0, 4]);
+    }
 }

@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     Attachment,
     /// ResourceSlice.
     Slice,
+    /// PodCertificateRequest.
+    CertificateRequest,
 }
 
 type Uses = HashSet<(Kind, Box<str>)>;

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 pub(super) async fn run(client: Loopback) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let mut names = HashSet::new();
+        let mut names = HashSet::<String>::from_iter(client.handlers.static_webhooks());
         for plural in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
             let cache = client.cache(GROUP, plural, INTERVAL).await;
             for object in cache.list("") {

@@ -64,16 +64,31 @@ pub(crate) struct Egress {
     /// For logs with `insecureSkipTLSVerifyBackend`, which reach a kubelet whose certificate has expired.
     pub(crate) unverified_kubelet_tls: Reloading<Arc<ClientConfig>>,
     kubelet_address_types: Vec<String>,
+    /// Whether each call to a webhook picks an endpoint of its Service, instead of using the cluster IP.
+    balances_webhooks: bool,
 }
 
 impl Egress {
     /// Reads the certificates that the flags name.
-    pub(crate) fn new(flags: &KubeletArgs, caches: Arc<Caches>, drain: Drain) -> Result<Self, TlsError> {
+    pub(crate) fn new(
+        flags: &KubeletArgs,
+        balances_webhooks: bool,
+        caches: Arc<Caches>,
+        drain: Drain,
+    ) -> Result<Self, TlsError> {
         let (kubelet_tls, any_tls) = (kubelet_client(flags)?, Arc::new(unverified(None)?));
         let unverified_kubelet_tls =
             kubelet_client(&KubeletArgs { kubelet_certificate_authority: None, ..flags.clone() })?;
         let kubelet_address_types = flags.kubelet_preferred_address_types.clone();
-        Ok(Self { caches, drain, any_tls, kubelet_tls, unverified_kubelet_tls, kubelet_address_types })
+        Ok(Self {
+            caches,
+            drain,
+            any_tls,
+            kubelet_tls,
+            unverified_kubelet_tls,
+            kubelet_address_types,
+            balances_webhooks,
+        })
     }
 
     /// Resolves the kubelet of a node.

@@ -13,7 +13,7 @@ use hyper::client::conn::{http1, http2};
 use hyper::rt::{Read, Write};
 use hyper_util::client::legacy::connect::Connection;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
+use k8s_openapi::api::admissionregistration::v1::{ServiceReference, WebhookClientConfig};
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::Mutex;
 use process::error_chain;
@@ -23,6 +23,7 @@ use serde_json::Value;
 use tower::ServiceExt;
 
 use super::credentials::Credentials;
+use super::endpoints::{self, Eligible};
 use super::{CallError, Egress};
 use crate::error::Source;
 use crate::offload;
@@ -36,8 +37,8 @@ const MAX_ERROR_BYTES: usize = 2 << 10;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The key of the connection pool: host and port, and the CA bundle.
-type Key = (String, Vec<u8>);
+/// The key of the connection pool: host and port, the CA bundle, and the endpoint if the call picked one.
+type Key = (String, Vec<u8>, Option<(String, u16)>);
 
 /// Calls webhooks.
 #[derive(Default)]
@@ -165,7 +166,14 @@ impl Client {
         request: impl Fn() -> Result<Request<Full<Bytes>>, CallError>,
     ) -> Result<(http::StatusCode, Bytes), CallError> {
         let ca = config.ca_bundle.as_ref().map(|ca| ca.0.clone()).unwrap_or_default();
-        let key = (format!("{}:{}", address.host, address.port), ca);
+        let endpoint = match config.service.as_ref().filter(|_| egress.balances_webhooks) {
+            Some(service) => {
+                Some(resolve_service(egress, service, address.port).await.map_err(CallError::Service)?)
+            }
+            None => None,
+        };
+        let key = (format!("{}:{}", address.host, address.port), ca, endpoint);
+
         // A pooled connection may have closed; a new one is tried then.
         let mut pooled = self.take(&key);
         let response = match &mut pooled {
@@ -176,8 +184,7 @@ impl Client {
             (Some(sender), Some(response)) => (sender, response),
             _ => {
                 let credential = self.credentials.of(&address.host, address.port);
-                let mut sender =
-                    connect(egress, config, address, &key.1, credential.identity.as_ref()).await?;
+                let mut sender = connect(egress, config, address, &key, credential.identity.as_ref()).await?;
                 if let Sender::Http2(shared) = &sender {
                     self.idle.lock().insert(key.clone(), vec![Sender::Http2(shared.clone())]);
                 }
@@ -238,15 +245,16 @@ async fn connect(
     egress: &Egress,
     config: &WebhookClientConfig,
     address: &Address,
-    ca: &[u8],
+    (_, ca, endpoint): &Key,
     identity: Option<&tls::Identity>,
 ) -> Result<Sender, CallError> {
-    let ((host, port), proxy) = match &config.service {
-        Some(service) => {
-            let resolved = resolve_service(egress, &service.namespace, &service.name, address.port).await;
+    let ((host, port), proxy) = match (endpoint, &config.service) {
+        (Some(endpoint), _) => (endpoint.clone(), Proxy::Direct),
+        (None, Some(service)) => {
+            let resolved = resolve_service(egress, service, address.port).await;
             (resolved.map_err(CallError::Service)?, Proxy::Direct)
         }
-        None => ((address.host.clone(), address.port), Proxy::Environment),
+        (None, None) => ((address.host.clone(), address.port), Proxy::Environment),
     };
     let stream = dial(&host, port, &address.host, ca, identity, proxy).await?;
 
@@ -306,11 +314,10 @@ fn dial_error(host: &str, address: String, error: Source) -> CallError {
     }
 }
 
-/// Resolves a Service's port to its cluster IP or external name.
+/// Resolves a Service's port to its external name, one of its endpoints or its cluster IP.
 async fn resolve_service(
     egress: &Egress,
-    namespace: &str,
-    name: &str,
+    ServiceReference { namespace, name, .. }: &ServiceReference,
     port: u16,
 ) -> Result<(String, u16), String> {
     let cache = egress.caches.of("", "services").await.map_err(|error| error.to_string())?;
@@ -322,6 +329,11 @@ async fn resolve_service(
     }
     if !spec.ports.iter().flatten().any(|own| own.port == i32::from(port)) {
         return Err(format!("no service port {port} found for service {name:?}"));
+    }
+    if egress.balances_webhooks {
+        let endpoint =
+            endpoints::pick(&egress.caches, namespace, name, &port.to_string(), Eligible::Any).await;
+        return endpoint.map_err(|error| error.to_string());
     }
     match spec.cluster_ip.as_deref() {
         None | Some("" | "None") => Err("cannot route to service with ClusterIP \"None\"".to_owned()),

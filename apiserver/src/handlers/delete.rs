@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::create::attributes;
 use super::read::select;
-use super::{Handlers, Reply};
+use super::{Handlers, Reply, unsafe_delete};
 use crate::admission::{Attributes, Operation};
 use crate::error::Error;
 use crate::offload;
@@ -24,6 +24,10 @@ const MAX_ATTEMPTS: usize = 100;
 /// DELETE of one object.
 pub(super) async fn delete(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     check_options(&request.options.delete)?;
+    if unsafe_delete::is_requested(request) {
+        return Box::pin(unsafe_delete::delete(handlers, request)).await;
+    }
+
     warn_of_orphans(request);
     let (last, removed) = remove(handlers, request, &request.namespace, &request.name).await?;
     let resource = &request.resource;
@@ -45,6 +49,10 @@ pub(super) async fn delete(handlers: &Handlers, request: &Request) -> Result<Rep
 /// DELETE of a collection: everything that a list with the same selectors shows.
 pub(super) async fn delete_collection(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     check_options(&request.options.delete)?;
+    if unsafe_delete::is_requested(request) {
+        return Err(unsafe_delete::collection_error());
+    }
+
     let mut list = select(&handlers.scheme, &handlers.caches, request).await?;
     if request.resource.builtin_kind() == "PriorityClass" {
         // The system's classes cannot be deleted, and must not stop the deletion of those after them.

@@ -170,16 +170,28 @@ fn check_allowed(budget: &Value, name: &str) -> Result<(), Error> {
             causes: vec![json!({"reason": "DisruptionBudget", "message": why})],
         })
     };
-    let forbid =
-        |why: &str| Err(Error::forbidden(GroupResource::new("policy", "poddisruptionbudget"), name, why));
+    let forbid = |why: &str, cause: &str| {
+        let mut status =
+            Error::forbidden(GroupResource::new("policy", "poddisruptionbudget"), name, why).status();
+        if api::Release::V1_37.is_reached() {
+            let message =
+                format!("The disruption budget {name} does not allow evicting pods currently: {cause}");
+            status["details"]["causes"] = json!([{"reason": "DisruptionBudget", "message": message}]);
+        }
+        Err(Error::Status(Box::new(status)))
+    };
     if number("status", "observedGeneration") < number("metadata", "generation") {
         return reject(10, format!("The disruption budget {name} is still being processed by the server."));
     }
     if number("status", "disruptionsAllowed") < 0 {
-        return forbid("pdb disruptions allowed is negative");
+        let why = "pdb disruptions allowed is negative";
+        return forbid(why, why);
     }
     if budget["status"]["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS) {
-        return forbid("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
+        return forbid(
+            "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
+        );
     }
     if number("status", "disruptionsAllowed") > 0 {
         return Ok(());
@@ -208,5 +220,20 @@ fn set_disallowed(budget: &mut Value) {
     match conditions.iter_mut().find(|one| one["type"] == "DisruptionAllowed") {
         Some(known) => *known = condition,
         None => conditions.push(condition),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_budget_is_the_cause_from_1_37() {
+        let budget = json!({"status": {"disruptionsAllowed": -1}});
+        let cause =
+            || check_allowed(&budget, "b").unwrap_err().status()["details"]["causes"][0]["reason"].clone();
+        assert_eq!(cause(), Value::Null);
+        api::Release::V1_37.serve();
+        assert_eq!(cause(), "DisruptionBudget");
     }
 }

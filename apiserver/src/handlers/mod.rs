@@ -18,6 +18,7 @@ mod review;
 mod scale;
 mod subresource;
 mod token;
+mod unsafe_delete;
 mod update;
 mod watch;
 
@@ -89,6 +90,11 @@ impl Handlers {
             authenticator,
             egress,
         }
+    }
+
+    /// The names of the admission webhooks that come from files.
+    pub(crate) fn static_webhooks(&self) -> Vec<String> {
+        self.admission.static_webhooks()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Dispatches subresource requests, and implements `pods/binding`.
 
 use api::json::JsonExt;
-use api::{Cause, FieldError, schema, validation};
+use api::{Cause, FieldError, Resource, schema, validation};
 use bytes::Bytes;
 use process::features::Feature;
 use serde_json::{Value, json};
@@ -80,6 +80,7 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
     let attributes = attributes(request, Operation::Create, pod);
     let mut admitted = binding.clone();
     handlers.admission.mutate(&attributes, &mut admitted).await?;
+    check_valid(validation::binding_metadata(&admitted))?;
     handlers.admission.validate(&attributes, &admitted).await?;
 
     let pods = api::resource::find("", "v1", "pods").expect("pods are built in");
@@ -99,16 +100,12 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
         if object["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
             return reject(format!("pod {pod} has non-empty .spec.schedulingGates"));
         }
+        merge_metadata(pods, object, &admitted)?;
         object["spec"]["nodeName"] = node.into();
         if Feature::ClearingNominatedNodeNameAfterBinding.is_enabled()
             && let Some(status) = object["status"].as_object_mut()
         {
             status.remove("nominatedNodeName");
-        }
-        for field in ["annotations", "labels"] {
-            for (key, value) in admitted["metadata"][field].members() {
-                object["metadata"][field][key] = value.clone();
-            }
         }
         set_condition(object, json!({"type": "PodScheduled", "status": "True"}));
         Ok(())
@@ -132,6 +129,26 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
     written.map(|_| success()).ok_or_else(|| Error::not_found(&**pods, pod))
 }
 
+/// Adds a binding's labels and annotations to its pod. Some annotations have rules of their own, and all share a limit.
+fn merge_metadata(pods: &Resource, pod: &mut Value, binding: &Value) -> Result<(), Error> {
+    let has_annotations = binding["metadata"]["annotations"].members().next().is_some();
+    let old = has_annotations.then(|| pod.clone());
+    for field in ["annotations", "labels"] {
+        for (key, value) in binding["metadata"][field].members() {
+            pod["metadata"][field][key] = value.clone();
+        }
+    }
+
+    let Some(old) = old else { return Ok(()) };
+    let mut errors = validation::validate(pods, "", pod, Some(&old));
+    errors.retain(|error| error.field.starts_with("metadata.annotations"));
+    check_valid(errors)
+}
+
+fn check_valid(errors: Vec<FieldError>) -> Result<(), Error> {
+    if errors.is_empty() { Ok(()) } else { Err(Error::invalid_kind("", "Binding", "", errors)) }
+}
+
 fn target_node(target: &Value) -> Result<&str, Error> {
     let kind = target["kind"].str();
     let node = target["name"].str();
@@ -141,6 +158,10 @@ fn target_node(target: &Value) -> Result<&str, Error> {
     }
     if node.is_empty() {
         errors.push(FieldError::new(Cause::Required, "target.name", None, ""));
+    } else {
+        let invalid =
+            |why: String| FieldError::new(Cause::Invalid, "target.name", Some(&target["name"]), &why);
+        errors.extend(validation::dns_subdomain(node).into_iter().map(invalid));
     }
     aggregate(errors).map_or(Ok(node), |why| Err(Error::Opaque(why)))
 }

@@ -180,6 +180,9 @@ async fn check_and_put(
     if errors.is_empty() {
         errors = versions::check_annotations(resource, &new, Some(old));
     }
+    if errors.is_empty() {
+        errors = registry::check_pod_certificate(&handlers.authorizer, request, &new, old).await?;
+    }
     errors.splice(..0, registry::check_claim_status(&handlers.authorizer, request, &new, old).await);
     if !errors.is_empty() {
         return Err(Error::invalid(&handlers.scheme.stored(resource), &request.name, errors));
@@ -269,6 +272,7 @@ async fn create_on_update(
         );
         return Err(Error::conflict(&**resource, &request.name, why));
     }
+    meta::wipe_system_fields(&mut object);
     meta::match_namespace(resource, request, &mut object)?;
     meta::match_name(request, &object)?;
     subresources::reset_fields(resource, "", &mut object, None);

@@ -17,6 +17,8 @@ const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 /// A name with its suffix fits into a DNS label.
 const MAX_PREFIX_BYTES: usize = 63 - SUFFIX_LENGTH;
+/// What the garbage collector changes in objects whose permissions it does not hold.
+const COLLECTED: [&str; 4] = ["ownerReferences", "finalizers", "managedFields", "selfLink"];
 
 /// An object's metadata, created if absent.
 pub(crate) fn of(object: &mut Value) -> &mut Map<String, Value> {
@@ -146,6 +148,8 @@ pub(crate) fn keep_system_fields(new: &mut Value, old: &Value) {
 pub(crate) fn update_generation(resource: &Resource, new: &mut Value, old: &Value) {
     let besides = if is_custom(resource) { &["metadata"][..] } else { &["metadata", "status"] };
     if !is_same_besides(new, old, besides) {
+        // The object may be from a release in which its kind had no generation.
+        of(new).entry("generation").or_insert(0.into());
         bump_generation(new);
     }
 }
@@ -156,6 +160,15 @@ fn is_same_besides(new: &Value, old: &Value, besides: &[&str]) -> bool {
     };
     let compared = new.members().filter(|(name, _)| !besides.contains(&name.as_str()));
     fields(new) == fields(old) && compared.into_iter().all(|(name, value)| old.get(name) == Some(value))
+}
+
+/// Whether an update changes no more than the garbage collector does.
+pub(crate) fn changes_only_collected(new: &Value, old: &Value) -> bool {
+    let is_same = |new: &Value, old: &Value, ignored: &[&str]| {
+        let mut fields = [new, old].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys());
+        fields.all(|field| ignored.contains(&field.as_str()) || new[field] == old[field])
+    };
+    is_same(new, old, &["metadata"]) && is_same(&new["metadata"], &old["metadata"], &COLLECTED)
 }
 
 /// Increments the generation, if the object has one.

@@ -2,12 +2,14 @@
 //! [`strategy()`]. A kind that reads other objects or allocates something in the store also has a [`Hook`].
 
 mod admin_access;
+pub(crate) mod admission_configuration;
 pub(crate) mod bounds;
 mod claim_status;
 pub(crate) mod crd;
 pub(crate) mod deletion;
 mod flow_control;
 pub(crate) mod meta;
+mod pod_certificates;
 mod pods;
 mod rbac;
 mod services;
@@ -16,8 +18,9 @@ pub(crate) mod subresources;
 mod timestamps;
 
 pub(crate) use claim_status::check as check_claim_status;
+pub(crate) use pod_certificates::check as check_pod_certificate;
 pub(crate) use services::Repair;
-pub(crate) use strategy::{Endpoint, Review, strategy};
+pub(crate) use strategy::{Endpoint, Review, is_review, strategy};
 
 use std::sync::Arc;
 
@@ -52,6 +55,7 @@ impl Registry {
         // Boxed, so that the writes of other kinds reserve no space for a hook.
         match strategy(&request.resource).hook {
             Some(Hook::AdminAccess) => admin_access::check(self, request, new, old).boxed().await?,
+            Some(Hook::AdmissionConfiguration) => admission_configuration::check(request, new, old)?,
             Some(Hook::Escalation) => rbac::check(self, request, new, old).boxed().await?,
             Some(Hook::MandatorySpec) => flow_control::check(request, new)?,
             Some(Hook::Timestamps(set)) => set(new, old.unwrap_or(&Value::Null)),
@@ -96,6 +100,7 @@ impl Transaction {
 /// Runs after defaults and mutating admission and before validation, once for each attempt at a write.
 enum Hook {
     AdminAccess,
+    AdmissionConfiguration,
     Escalation,
     MandatorySpec,
     Service,

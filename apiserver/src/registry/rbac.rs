@@ -5,7 +5,8 @@ use api::json::JsonExt;
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde_json::Value;
 
-use super::{Registry, meta};
+use super::Registry;
+use super::meta::{self, changes_only_collected};
 use crate::auth::coverage::{MAX_STEPS, TooExpensive, missing};
 use crate::auth::live_rules;
 use crate::error::Error;
@@ -13,8 +14,6 @@ use crate::offload;
 use crate::request::{Access, Request, User};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-/// What the garbage collector changes in objects whose permissions it does not hold.
-const COLLECTED: [&str; 4] = ["ownerReferences", "finalizers", "managedFields", "selfLink"];
 
 /// Rejects a role or binding that gives more than the user has, unless the user may `escalate` or `bind`. Unchanged
 /// rules are no exception: a label aggregates them into other roles.
@@ -72,14 +71,6 @@ fn bypass(request: &Request, new: &Value) -> Access {
         name: name.to_owned(),
         ..Access::new(verb, GROUP, "*", &plural)
     }
-}
-
-fn changes_only_collected(new: &Value, old: &Value) -> bool {
-    let is_same = |new: &Value, old: &Value, ignored: &[&str]| {
-        let mut fields = [new, old].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys());
-        fields.all(|field| ignored.contains(&field.as_str()) || new[field] == old[field])
-    };
-    is_same(new, old, &["metadata"]) && is_same(&new["metadata"], &old["metadata"], &COLLECTED)
 }
 
 fn aggregates(role: &Value) -> bool {

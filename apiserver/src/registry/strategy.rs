@@ -103,11 +103,18 @@ pub(crate) fn strategy(resource: &Resource) -> Strategy {
         "CustomResourceDefinition" => {
             Strategy { check_delete: delete_crd, has_storage_preconditions: true, ..GENERIC }
         }
+        "DeviceTaintRule" => hooked(Hook::Timestamps(timestamps::rule_taint)),
         "Event" => Strategy { garbage_collection: GarbageCollection::Unsupported, ..GENERIC },
         "FlowSchema" | "PriorityLevelConfiguration" => hooked(Hook::MandatorySpec),
         "Job" => JOB,
         "LimitRange" => Strategy { prepare_for_create: prepare_limit_range, ..GENERIC },
         "LocalSubjectAccessReview" | "SubjectAccessReview" => review(Review::Access),
+        "MutatingAdmissionPolicy"
+        | "MutatingAdmissionPolicyBinding"
+        | "MutatingWebhookConfiguration"
+        | "ValidatingAdmissionPolicy"
+        | "ValidatingAdmissionPolicyBinding"
+        | "ValidatingWebhookConfiguration" => hooked(Hook::AdmissionConfiguration),
         "Namespace" => Strategy {
             is_namespace: true,
             check_delete: delete_namespace,
@@ -135,6 +142,11 @@ pub(crate) fn strategy(resource: &Resource) -> Strategy {
         "TokenReview" => review(Review::Token),
         _ => GENERIC,
     }
+}
+
+/// Whether a kind is an authentication or authorization review (upstream's virtual resources).
+pub(crate) fn is_review(resource: &Resource) -> bool {
+    matches!(strategy(resource).endpoint, Endpoint::Review(_))
 }
 
 pub(super) fn prepare(request: &Request, object: &mut Value) {

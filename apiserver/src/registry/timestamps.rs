@@ -1,4 +1,4 @@
-//! Timestamps that the server sets in PersistentVolumes, CSRs and ResourceSlices.
+//! Timestamps that the server sets in PersistentVolumes, CSRs, ResourceSlices and DeviceTaintRules.
 
 use std::collections::HashMap;
 
@@ -47,6 +47,17 @@ pub(super) fn taints(new: &mut Value, _old: &Value) {
     let devices = new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten();
     let taints = devices.filter_map(|device| device.get_mut("taints")?.as_array_mut()).flatten();
     for taint in taints.filter(|taint| taint["timeAdded"].is_null()) {
+        taint["timeAdded"] = now().into();
+    }
+}
+
+/// Defaults `timeAdded` of a DeviceTaintRule's taint. Tolerations count from it, so a new effect renews it, unless the
+/// client sets another time.
+pub(super) fn rule_taint(new: &mut Value, old: &Value) {
+    let before = &old["spec"]["taint"];
+    let taint = &mut new["spec"]["taint"];
+    let is_renewed = taint["effect"] != before["effect"] && taint["timeAdded"] == before["timeAdded"];
+    if is_renewed || taint["timeAdded"].is_null() {
         taint["timeAdded"] = now().into();
     }
 }

@@ -147,6 +147,8 @@ impl Query {
             dry_run: Some(self.all("dryRun")).filter(|list| !list.is_empty()),
             preconditions: (uid.is_some() || resource_version.is_some())
                 .then_some(Preconditions { uid, resource_version }),
+            ignore_store_read_error_with_cluster_breaking_potential: self
+                .boolean("ignoreStoreReadErrorWithClusterBreakingPotential"),
             ..DeleteOptions::default()
         })
     }

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
 
+use super::GROUP;
 use super::usage::{Measurement, Usage};
-use super::{GROUP, VERSION};
 
 const VERBS: [&str; 2] = ["get", "list"];
 
@@ -38,24 +38,24 @@ impl Kind {
     }
 }
 
-/// The discovery document at `/apis/metrics.k8s.io/v1beta1`.
-pub(crate) fn resource_list() -> Value {
+/// The discovery document at `/apis/metrics.k8s.io/VERSION`.
+pub(crate) fn resource_list(version: &str) -> Value {
     let resources = Kind::ALL.map(|kind| {
         json!({"name": kind.plural(), "singularName": "", "namespaced": kind == Kind::Pod, "kind": kind.name(), "verbs": VERBS})
     });
-    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(), "resources": resources})
+    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(version), "resources": resources})
 }
 
 /// The version's part of the aggregated discovery document.
-pub(crate) fn aggregated() -> Value {
+pub(crate) fn aggregated(version: &str) -> Value {
     let resources = Kind::ALL.map(|kind| {
         json!({
             "resource": kind.plural(), "singularResource": "", "verbs": VERBS,
-            "responseKind": {"group": GROUP, "version": VERSION, "kind": kind.name()},
+            "responseKind": {"group": GROUP, "version": version, "kind": kind.name()},
             "scope": if kind == Kind::Pod { "Namespaced" } else { "Cluster" },
         })
     });
-    json!({"version": VERSION, "resources": resources, "freshness": "Current"})
+    json!({"version": version, "resources": resources, "freshness": "Current"})
 }
 
 /// The metrics of the object with that namespace and name, without kind and apiVersion, if it is measured.
@@ -88,15 +88,15 @@ pub(super) fn item(
 }
 
 /// Adds kind and apiVersion to an item.
-pub(crate) fn object(kind: Kind, mut item: Value) -> Value {
+pub(crate) fn object(kind: Kind, version: &str, mut item: Value) -> Value {
     item["kind"] = kind.name().into();
-    item["apiVersion"] = api_version().into();
+    item["apiVersion"] = api_version(version).into();
     item
 }
 
-pub(crate) fn list(kind: Kind, items: Vec<Value>) -> Value {
+pub(crate) fn list(kind: Kind, version: &str, items: Vec<Value>) -> Value {
     let mut list =
-        json!({"kind": format!("{}List", kind.name()), "apiVersion": api_version(), "metadata": {}});
+        json!({"kind": format!("{}List", kind.name()), "apiVersion": api_version(version), "metadata": {}});
     list["items"] = items.into();
     list
 }
@@ -131,8 +131,8 @@ pub(crate) fn cells(item: &Value) -> Value {
     json!([item["metadata"]["name"], cpu, memory, item["window"]])
 }
 
-fn api_version() -> String {
-    format!("{GROUP}/{VERSION}")
+fn api_version(version: &str) -> String {
+    format!("{GROUP}/{version}")
 }
 
 fn amounts(measurement: &Measurement) -> Option<Value> {
@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn protobuf_has_the_field_numbers_of_upstreams_messages() {
-        let schema = api::schema::builtin(GROUP, VERSION, "PodMetrics").unwrap();
+        let schema = api::schema::builtin(GROUP, "v1beta1", "PodMetrics").unwrap();
         let mut item = json!({"window": "1s", "containers": [{"name": "a", "usage": {"cpu": "1"}}]});
-        item = for_protobuf(object(Kind::Pod, item));
+        item = for_protobuf(object(Kind::Pod, "v1beta1", item));
         let encoded = api::protobuf::encode(&item, &schema);
         let window = b"\x1a\x06\x08\x80\x94\xeb\xdc\x03";
         let container = b"\x22\x0f\x0a\x01a\x12\x0a\x0a\x03cpu\x12\x03\x0a\x011";

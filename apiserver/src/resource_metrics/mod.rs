@@ -1,4 +1,4 @@
-//! `metrics.k8s.io/v1beta1`, which `kubectl top` and autoscalers read, in the shapes that metrics-server gives it.
+//! `metrics.k8s.io`, which `kubectl top` and autoscalers read, in the shapes that metrics-server gives it.
 //!
 //! A request picks its nodes or pods from the watch caches, and gets their usage from the [`Collector`].
 
@@ -12,6 +12,7 @@ pub(crate) use collector::{Collector, Fetch};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::Release;
 use api::selector::{Fields, Labels, SelectorError};
 use serde_json::Value;
 
@@ -22,11 +23,15 @@ use crate::request::Query;
 use crate::storage::{Cache, Object, Selection};
 
 pub(crate) const GROUP: &str = "metrics.k8s.io";
-pub(crate) const VERSION: &str = "v1beta1";
 /// The group and version priorities in discovery, as in metrics-server's APIService.
 pub(crate) const PRIORITIES: (i32, i32) = (100, 100);
 /// About the bytes of one object's metrics.
 pub(crate) const ITEM_COST: usize = 512;
+
+/// The versions of the group in the served release. They have the same fields.
+pub(crate) fn versions() -> &'static [&'static str] {
+    if Release::V1_37.is_reached() { &["v1", "v1beta1"] } else { &["v1beta1"] }
+}
 
 /// Serves the nodes and the pods of one API server.
 pub(crate) struct Reader<'a> {

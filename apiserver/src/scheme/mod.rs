@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::{Resource, Schema};
+use api::{Gate, Resource, Schema};
 use arc_swap::ArcSwap;
 
 use self::versions::Conversion;
@@ -107,7 +107,8 @@ impl Scheme {
     pub(crate) fn of_kind(&self, group: &str, kind: &str) -> Vec<Arc<Resource>> {
         let custom = self.custom();
         let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.kind == kind;
-        api::builtin().iter().chain(&custom).filter(is_it).cloned().collect()
+        let builtin = api::builtin().iter().filter(is_it).filter(|resource| has_gate_on(resource));
+        builtin.chain(custom.iter().filter(is_it)).cloned().collect()
     }
 
     /// The storage version of a resource.
@@ -141,15 +142,22 @@ impl Scheme {
 
     /// Whether the group has built-in kinds.
     pub(crate) fn is_builtin(&self, group: &str) -> bool {
-        api::builtin().iter().any(|own| own.group == group)
+        api::builtin().iter().any(|own| own.group == group && has_gate_on(own))
     }
 
     /// Whether that is the built-in `metrics.k8s.io`, which yields to an APIService or a CRD of its group.
     pub(crate) fn is_resource_metrics(&self, group: &str, version: &str) -> bool {
         self.resource_metrics
-            && (group, version) == (resource_metrics::GROUP, resource_metrics::VERSION)
+            && group == resource_metrics::GROUP
+            && resource_metrics::versions().contains(&version)
             && !self.delegates.load().iter().any(|one| one.group == group)
             && !self.custom.load().values().flatten().any(|one| one.resource.group == group)
+    }
+
+    /// The versions of the built-in `metrics.k8s.io` that are served.
+    pub(crate) fn resource_metrics_versions(&self) -> impl Iterator<Item = &'static str> {
+        let versions = resource_metrics::versions().iter().copied();
+        versions.filter(move |version| self.is_resource_metrics(resource_metrics::GROUP, version))
     }
 
     /// The CRD of a custom resource.
@@ -223,6 +231,11 @@ impl Scheme {
         self.custom.store(Arc::new(by_plural(all, |custom| &custom.resource)));
         self.generation.fetch_add(1, Ordering::Release);
     }
+}
+
+/// Whether a built-in resource needs no feature gate, or one that is on.
+fn has_gate_on(resource: &Resource) -> bool {
+    api::resource::gate(resource).is_none_or(Gate::is_enabled)
 }
 
 fn by_plural<T>(all: Vec<T>, resource: fn(&T) -> &Resource) -> HashMap<String, Vec<T>> {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use api::{Gate, Resource};
+use api::Resource;
 
-use super::version_rank;
+use super::{has_gate_on, version_rank};
 
 /// The built-in resources that `KEY=BOOL` entries leave enabled. The most specific key decides.
 pub(crate) fn enabled(entries: &[String]) -> anyhow::Result<Vec<Arc<Resource>>> {
@@ -20,8 +20,7 @@ pub(crate) fn enabled(entries: &[String]) -> anyhow::Result<Vec<Arc<Resource>>> 
     let is_enabled = |resource: &&Arc<Resource>| {
         let version = resource.api_version();
         let keys: [&str; 4] = [&format!("{version}/{}", resource.plural), &version, "api/ga", "api/all"];
-        keys.iter().find_map(|key| values.get(*key)) != Some(&false)
-            && api::resource::gate(resource).is_none_or(Gate::is_enabled)
+        keys.iter().find_map(|key| values.get(*key)) != Some(&false) && has_gate_on(resource)
     };
     ensure!(
         api::builtin().iter().all(|resource| !resource.group.is_empty() || is_enabled(&resource)),

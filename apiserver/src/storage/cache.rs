@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::Resource;
+use api::{Gate, Resource};
 use parking_lot::{RwLock, RwLockWriteGuard};
 use proto::kv::KeyValue;
 use tokio::sync::{Mutex, Notify, watch};
@@ -17,8 +17,8 @@ use super::node_index::{NodeIndex, is_indexed_by_node};
 use super::notify::Notifier;
 use super::object::Object;
 use super::select::{Scope, Selection};
-use super::store;
 use super::topics::Topic;
+use super::{corrupt, store};
 use crate::error::Error;
 
 /// Whether an event is a write or a deletion.
@@ -316,8 +316,23 @@ impl Cache {
             ["", own.0].contains(&namespace) && ["", own.1].contains(&name)
         };
         let contents = self.contents.read();
-        let Some(key) = contents.unreadable.keys().find(|key| is_meant(key)) else { return Ok(()) };
-        Err(Error::internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix)))
+        let mut meant = contents.unreadable.iter().filter(|(key, _)| is_meant(key)).peekable();
+        let Some(&(first, record)) = meant.peek() else { return Ok(()) };
+
+        let plain = |key: &str| {
+            Error::internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix))
+        };
+        let why = |key: &str, record: &KeyValue| self.open(key, record).err().unwrap_or_else(|| plain(key));
+        if !Gate::AllowUnsafeMalformedObjectDeletion.is_enabled() {
+            return Err(plain(first));
+        }
+        if !name.is_empty() {
+            return Err(why(first, record));
+        }
+        let listed = meant.take(corrupt::MAX_LISTED);
+        let listed: Vec<_> =
+            listed.map(|(key, record)| (format!("{}{key}", self.prefix), why(key, record))).collect();
+        Err(corrupt::in_list(&self.resource, &listed))
     }
 
     /// The cache key of a record; `None` if it is of another resource.

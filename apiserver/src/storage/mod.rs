@@ -10,6 +10,7 @@ mod caches;
 mod channel;
 mod connection;
 mod contents;
+mod corrupt;
 mod delegator;
 mod encoding_cache;
 mod encryption;

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use api::Resource;
 use api::apply::Manager;
 use api::json::JsonExt;
+use api::{Gate, Resource};
 use bytes::Bytes;
 use proto::kv::KeyValue;
 use serde_json::Value;
 
 use super::encryption::{DynamicEncryption, EncryptionError};
 use super::fill::Pages;
-use super::headroom;
 use super::kv::{Kv, KvError, Outcome, range_end};
 use super::object::{Object, encode, is_readable};
 use super::overrides::Overrides;
+use super::{corrupt, headroom};
 use crate::clock;
 use crate::error::Error;
 use crate::offload;
@@ -338,6 +338,43 @@ impl Store {
             }
         }
     }
+
+    /// Removes a record that cannot be decrypted or decoded. Fails with 409 if it can.
+    pub(crate) async fn delete_unreadable(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<(), Error> {
+        // While a KMS plugin is down, intact records look corrupt.
+        offload::io(Box::pin(self.encryption.check_plugins())).await.map_err(|why| {
+            Error::Unavailable(format!("cannot tell whether the object is readable: {why}"))
+        })?;
+
+        let key = self.key(resource, namespace, name);
+        let record =
+            self.client(resource).get(&key).await?.ok_or_else(|| Error::not_found(resource, name))?;
+        let revision = record.mod_revision;
+        if self.read(resource, namespace, name, Some(record)).await.is_ok() {
+            let why = format!(
+                "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: unsafe \
+                 deletion is not allowed because the object is decodable from storage"
+            );
+            return Err(Error::conflict(resource, name, why));
+        }
+        if dry_run {
+            return Ok(());
+        }
+
+        match self.client(resource).delete(&key, revision).await? {
+            Outcome::Written(_) => Ok(()),
+            Outcome::Differs(None) => Err(Error::not_found(resource, name)),
+            Outcome::Differs(Some(_)) => {
+                Err(Error::conflict(resource, name, "the object has been modified; please try again"))
+            }
+        }
+    }
 }
 
 fn names(object: &Value) -> (&str, &str) {
@@ -353,9 +390,21 @@ pub(super) fn open(
     name: &str,
     record: &KeyValue,
 ) -> Result<Object, Error> {
-    let (text, is_stale) = encryption.current().decrypt(resource, &record.key, &record.value)?;
-    let mut object = Object::from_stored(namespace, name, record.mod_revision, &text)
-        .map_err(|error| Error::internal(Corrupt(error)))?;
+    let encryption = encryption.current();
+    let names_key = Gate::AllowUnsafeMalformedObjectDeletion.is_enabled();
+    let (text, is_stale) =
+        encryption.decrypt(resource, &record.key, &record.value).map_err(|error| match names_key {
+            true => corrupt::untransformable(&record.key, encryption.has_key_of(resource, &record.value)),
+            false => Error::from(error),
+        })?;
+
+    let mut object =
+        Object::from_stored(namespace, name, record.mod_revision, &text).map_err(
+            |error| match names_key {
+                true => corrupt::undecodable(&record.key, record.mod_revision, &error),
+                false => Error::internal(Corrupt(error)),
+            },
+        )?;
     object.is_stale = is_stale;
     Ok(object)
 }

@@ -1,6 +1,7 @@
 //! `NodeRestriction`: a kubelet may only change its own Node and the pods bound to it.
 
 mod own_node;
+mod pod_certificates;
 
 use api::json::JsonExt;
 use api::pod::MIRROR_ANNOTATION;
@@ -77,6 +78,9 @@ impl NodeWrite<'_> {
             ("storage.k8s.io", "csinodes", _) => self.check_own_name("CSINode"),
             ("resource.k8s.io", "resourceslices", _) => self.check_resource_slice(),
             ("certificates.k8s.io", "certificatesigningrequests", "") => self.check_csr(),
+            ("certificates.k8s.io", "podcertificaterequests", _) => {
+                return self.check_certificate_request().await;
+            }
             _ => Ok(()),
         })
     }

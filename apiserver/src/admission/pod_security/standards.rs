@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use api::Release;
 use api::json::JsonExt;
 use serde_json::Value;
 
 use super::levels::{Level, Rule};
 use super::{Violation, baseline, restricted};
 use crate::auth::references::containers;
-
-/// The last minor version that changed a check.
-const LATEST: u32 = 35;
 
 /// Checks a pod or pod template; `None` if it passes.
 pub(super) type Check = fn(&Value) -> Option<Violation>;
@@ -53,6 +51,7 @@ static BASELINE: &[Standard] = &[
             (27, |pod| baseline::sysctls(pod, 6)),
             (29, |pod| baseline::sysctls(pod, 10)),
             (32, |pod| baseline::sysctls(pod, 12)),
+            (37, |pod| baseline::sysctls(pod, 14)),
         ],
     ),
     standard("windowsHostProcess", &[(0, baseline::windows_host_process)]),
@@ -102,7 +101,8 @@ pub(super) fn evaluate(rule: &Rule, pod: &Value) -> Vec<Violation> {
     if rule.level == Level::Privileged {
         return Vec::new();
     }
-    let version = rule.version.unwrap_or(LATEST).min(LATEST);
+    let latest: u32 = Release::served().numbers()[1].parse().expect("a minor version is a number");
+    let version = rule.version.unwrap_or(latest).min(latest);
     let current = |standard: &Standard| {
         standard.versions.iter().rev().find(|(since, _)| *since <= version).map(|(_, check)| *check)
     };

@@ -14,8 +14,10 @@ use api::Resource;
 use compiled::{Binding, Policy};
 use serde_json::Value;
 
+use super::manifests::Manifests;
 use super::{Attributes, Context};
 use crate::error::Error;
+use crate::storage::Object;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -36,40 +38,59 @@ struct ConfigurationError {
     why: String,
 }
 
-/// Reviews and the policies themselves are exempt, so that a policy cannot lock everybody out.
-fn is_exempt(attributes: &Attributes<'_>) -> bool {
-    let plural = attributes.resource.plural.as_str();
-    match attributes.resource.group.as_str() {
-        GROUP => plural.contains("admissionpolic"),
-        "authentication.k8s.io" => matches!(plural, "selfsubjectreviews" | "tokenreviews"),
-        "authorization.k8s.io" => true,
-        _ => false,
+/// A policy and its bindings.
+type Bound = (Arc<Policy>, Vec<Arc<Binding>>);
+
+/// The `mutating` or `validating` policies that have bindings: those from files, and then the stored ones.
+async fn bound_policies(
+    context: &Context,
+    attributes: &Attributes<'_>,
+    manifests: &Manifests,
+    kind: &str,
+) -> Result<Vec<Bound>, Error> {
+    let mut all = Vec::new();
+    if let Some(objects) = manifests.current() {
+        all = bind(objects.bindings.values(), |name| objects.configurations.get(name).cloned());
     }
+    // No stored policy sees policies and their bindings, so that it cannot lock everybody out.
+    if attributes.resource.group == GROUP && attributes.resource.plural.contains("admissionpolic") {
+        return Ok(all);
+    }
+
+    let bindings =
+        context.caches.of_readable(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
+    if !bindings.is_empty() {
+        let policies = context.caches.of_readable(GROUP, &format!("{kind}admissionpolicies")).await?;
+        all.extend(bind(bindings.iter(), |name| policies.get("", name)));
+    }
+    Ok(all)
 }
 
-/// The invocations of the `mutating` or `validating` policies that match a request, ordered by name.
+/// Groups bindings by their policy, and orders both by name.
+fn bind<'a>(
+    bindings: impl Iterator<Item = &'a Arc<Object>>,
+    policy: impl Fn(&str) -> Option<Arc<Object>>,
+) -> Vec<Bound> {
+    let mut bindings: Vec<_> = bindings.filter_map(|object| object.typed::<Binding>()).collect();
+    bindings.sort_by(|one, other| {
+        (&one.spec.policy_name, one.name()).cmp(&(&other.spec.policy_name, other.name()))
+    });
+    bindings
+        .chunk_by(|one, other| one.spec.policy_name == other.spec.policy_name)
+        .filter_map(|group| Some((policy(&group[0].spec.policy_name)?.typed::<Policy>()?, group.to_vec())))
+        .collect()
+}
+
+/// The invocations of the `mutating` or `validating` policies that match a request.
 async fn find_matching(
     context: &Context,
     attributes: &Attributes<'_>,
     object: &Value,
+    manifests: &Manifests,
     kind: &str,
 ) -> Result<Vec<Result<Invocation, ConfigurationError>>, Error> {
-    let bindings =
-        context.caches.of_readable(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
-    let mut bindings: Vec<_> = bindings.iter().filter_map(|object| object.typed::<Binding>()).collect();
-    bindings.sort_by(|one, other| one.name().cmp(other.name()));
-    let mut names: Vec<_> = bindings.iter().map(|binding| &binding.spec.policy_name).collect();
-    names.sort_unstable();
-    names.dedup();
     let mut all = Vec::new();
-    if names.is_empty() {
-        return Ok(all);
-    }
-    let policies = context.caches.of_readable(GROUP, &format!("{kind}admissionpolicies")).await?;
-    for name in names {
-        let Some(policy) = policies.get("", name).and_then(|policy| policy.typed::<Policy>()) else {
-            continue;
-        };
+    for (policy, bindings) in bound_policies(context, attributes, manifests, kind).await? {
         let Some(matched) = policy.matches.matched_version(context, attributes, object).await? else {
             continue;
         };
@@ -80,7 +101,7 @@ async fn find_matching(
                 continue;
             }
         };
-        for binding in bindings.iter().filter(|binding| binding.spec.policy_name == *name) {
+        for binding in &bindings {
             if let Some(matches) = &binding.spec.match_resources
                 && matches.matched_version(context, attributes, object).await?.is_none()
             {

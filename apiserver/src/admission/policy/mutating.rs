@@ -10,16 +10,20 @@ use api::{Resource, Schema, apply, decode, defaults, patch, schema};
 use serde_json::{Value, json};
 
 use super::compiled::Mutation;
-use super::{Invocation, find_matching, is_exempt};
+use super::{Invocation, find_matching};
 use crate::admission::expressions::{self, Activation};
+use crate::admission::manifests::Manifests;
 use crate::admission::matching::accept_mutation;
 use crate::admission::reinvocation::Reinvocation;
 use crate::admission::{Attributes, Context, Operation};
 use crate::error::Error;
-use crate::registry::bounds;
+use crate::registry::{bounds, is_review};
 
 /// The plugin. The chain runs it after the built-in plugins and before the webhooks.
-pub(in super::super) struct Mutating;
+#[derive(Default)]
+pub(in super::super) struct Mutating {
+    pub(in super::super) manifests: Manifests,
+}
 
 impl Mutating {
     pub(in super::super) const NAME: &str = "MutatingAdmissionPolicy";
@@ -32,11 +36,11 @@ impl Mutating {
         object: &mut Value,
         round: &mut Reinvocation,
     ) -> Result<(), Error> {
-        if is_exempt(attributes) || attributes.operation == Operation::Delete {
+        if is_review(attributes.resource) || attributes.operation == Operation::Delete {
             return Ok(());
         }
         let mut denials = Vec::new();
-        for invocation in find_matching(context, attributes, object, "mutating").await? {
+        for invocation in find_matching(context, attributes, object, &self.manifests, "mutating").await? {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
                 Err(invalid) if invalid.policy.ignores_errors => continue,

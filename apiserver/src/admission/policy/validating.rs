@@ -9,21 +9,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::compiled::Validation;
-use super::{Invocation, find_matching, is_exempt};
+use super::{Invocation, find_matching};
 use crate::admission::expressions::{self, Activation};
+use crate::admission::manifests::Manifests;
 use crate::admission::{Attributes, Context, Outcome, Plugin};
 use crate::error::Error;
+use crate::registry::is_review;
 
 /// A longer result of `messageExpression` is ignored.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
 /// The audit annotation that records denials.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// The denials that the annotation lists.
+const MAX_AUDITED_FAILURES: usize = 50;
 /// Longer audit annotation values are truncated.
 const MAX_AUDIT_VALUE_CHARACTERS: usize = 10 * 1024;
 
 /// The plugin.
-pub(in super::super) struct Validating;
+#[derive(Default)]
+pub(in super::super) struct Validating {
+    pub(in super::super) manifests: Manifests,
+}
 
 /// Why an object is rejected.
 struct Denial {
@@ -63,7 +70,7 @@ struct Record<'a> {
 
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        !is_exempt(attributes)
+        !is_review(attributes.resource)
     }
 
     async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
@@ -75,7 +82,8 @@ impl Plugin for Validating {
             first.get_or_insert((message, denial.reason));
         };
         let mut audit_values: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for invocation in find_matching(context, attributes, object, "validating").await? {
+        let mut failures = Vec::new();
+        for invocation in find_matching(context, attributes, object, &self.manifests, "validating").await? {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
                 Err(invalid) if invalid.policy.ignores_errors => continue,
@@ -101,15 +109,15 @@ impl Plugin for Validating {
             for denial in evaluation.denials {
                 let has_action =
                     |action: &str| binding.spec.validation_actions.iter().any(|own| own == action);
-                if has_action("Audit") && !attributes.warnings.has_annotation(FAILURE_ANNOTATION) {
-                    let record = serde_json::to_string(&[Record {
+                if has_action("Audit") && failures.len() < MAX_AUDITED_FAILURES {
+                    let record = serde_json::to_string(&Record {
                         message: &denial.message,
                         policy: &policy.name,
                         binding: binding.name(),
                         expression_index: denial.index,
                         validation_actions: &binding.spec.validation_actions,
-                    }]);
-                    attributes.warnings.annotate(FAILURE_ANNOTATION, record.unwrap_or_default());
+                    });
+                    failures.extend(record.ok());
                 }
                 if has_action("Warn") {
                     attributes.warnings.add(format!(
@@ -128,6 +136,9 @@ impl Plugin for Validating {
             }
         }
 
+        if !failures.is_empty() {
+            attributes.warnings.annotate(FAILURE_ANNOTATION, format!("[{}]", failures.join(",")));
+        }
         // A policy yields a value for each of its bindings and parameters.
         for (key, values) in audit_values {
             attributes.warnings.annotate(key, values.join(", "));

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use api::Resource;
+use api::{Gate, Resource};
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::admission::expressions::{self, Activation, Conditions};
+use crate::admission::manifests::Manifests;
 use crate::admission::matching::Matches;
 use crate::admission::{Attributes, Context};
 use crate::error::Error;
+use crate::registry::is_review;
 use crate::storage::Object;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -38,10 +40,24 @@ pub(super) struct Webhook {
     pub(super) reinvocation_policy: String,
 }
 
-/// The mutating or validating webhooks in call order, each with its configuration.
-pub(super) async fn all(context: &Context, plural: &str) -> Result<Vec<(Arc<Object>, Arc<Webhook>)>, Error> {
-    let mut configurations = context.caches.of_readable(GROUP, plural).await?.list("");
-    configurations.sort_by(|one, other| one.name.cmp(&other.name));
+/// The mutating or validating webhooks in call order, each with its configuration. Those from files come first.
+pub(super) async fn all(
+    context: &Context,
+    attributes: &Attributes<'_>,
+    manifests: &Manifests,
+    plural: &str,
+) -> Result<Vec<(Arc<Object>, Arc<Webhook>)>, Error> {
+    let mut configurations = Vec::new();
+    if let Some(objects) = manifests.current() {
+        configurations.extend(objects.configurations.values().cloned());
+    }
+    // No stored webhook sees admission configuration, so that it cannot lock everybody out.
+    if attributes.resource.group != GROUP {
+        let mut stored = context.caches.of_readable(GROUP, plural).await?.list("");
+        stored.sort_by(|one, other| one.name.cmp(&other.name));
+        configurations.extend(stored);
+    }
+
     let mut hooks = Vec::new();
     for object in configurations {
         let Some(configuration) = object.typed::<Configuration>() else { continue };
@@ -50,9 +66,9 @@ pub(super) async fn all(context: &Context, plural: &str) -> Result<Vec<(Arc<Obje
     Ok(hooks)
 }
 
-/// Admission configuration is exempt, so that a webhook cannot lock everybody out.
+/// Reviews are exempt, so that a webhook cannot break authentication and authorization.
 pub(super) fn is_exempt(attributes: &Attributes<'_>) -> bool {
-    attributes.resource.group == GROUP
+    Gate::ExcludeAdmissionWebhookVirtualResources.is_enabled() && is_review(attributes.resource)
 }
 
 impl Webhook {

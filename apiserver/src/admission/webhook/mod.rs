@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tracing::warn;
 
+use super::manifests::Manifests;
 use super::matching::{accept_mutation, convert};
 use super::reinvocation::Reinvocation;
 use super::{Attributes, Context, Outcome, Plugin};
@@ -130,7 +131,10 @@ fn timeout(seconds: Option<u64>, time_left: Option<Duration>) -> Duration {
 
 /// `ValidatingAdmissionWebhook`.
 #[derive(Default)]
-pub(super) struct Validating(pub(super) Client);
+pub(super) struct Validating {
+    pub(super) client: Client,
+    pub(super) manifests: Manifests,
+}
 
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
@@ -139,7 +143,10 @@ impl Plugin for Validating {
 
     async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
         let mut calls = Vec::new();
-        for (owner, hook) in configuration::all(context, "validatingwebhookconfigurations").await? {
+        let hooks =
+            configuration::all(context, attributes, &self.manifests, "validatingwebhookconfigurations")
+                .await?;
+        for (owner, hook) in hooks {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
             let convert = |object| convert(context, attributes.resource, &matched, object);
             let objects = [convert(object).await?, convert(attributes.old.unwrap_or(&Value::Null)).await?];
@@ -153,7 +160,8 @@ impl Plugin for Validating {
                     index,
                 };
                 let result =
-                    call_with_metrics(&self.0, context, &hook, attributes, &matched, objects, false).await;
+                    call_with_metrics(&self.client, context, &hook, attributes, &matched, objects, false)
+                        .await;
                 result.map(drop).or_else(|error| error.apply_failure_policy(&annotator, "validating"))
             });
         }
@@ -167,7 +175,10 @@ impl Plugin for Validating {
 /// `MutatingAdmissionWebhook`. The chain calls it after all other plugins, and all of them again if it
 /// changed something.
 #[derive(Default)]
-pub(super) struct Mutating(pub(super) Client);
+pub(super) struct Mutating {
+    pub(super) client: Client,
+    pub(super) manifests: Manifests,
+}
 
 impl Mutating {
     pub(super) const NAME: &str = "MutatingAdmissionWebhook";
@@ -183,7 +194,8 @@ impl Mutating {
         if configuration::is_exempt(attributes) {
             return Ok(());
         }
-        let hooks = configuration::all(context, "mutatingwebhookconfigurations").await?;
+        let hooks =
+            configuration::all(context, attributes, &self.manifests, "mutatingwebhookconfigurations").await?;
         for (index, (owner, hook)) in hooks.into_iter().enumerate() {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
             let id = format!("{}/{}", owner.name, hook.name);
@@ -196,7 +208,7 @@ impl Mutating {
             let before = objects[0].clone();
             let began = Instant::now();
             let result =
-                call_with_metrics(&self.0, context, &hook, attributes, &matched, objects, true).await;
+                call_with_metrics(&self.client, context, &hook, attributes, &matched, objects, true).await;
             attributes.warnings.add_wait_time(began.elapsed());
 
             let annotator = Annotator {

@@ -134,6 +134,12 @@ impl Encryption {
         };
         self.keys(resource).enumerate().find_map(decrypt).ok_or(EncryptionError::NoKey)
     }
+
+    /// Whether a stored value names one of the resource's keys.
+    pub(super) fn has_key_of(&self, resource: &Resource, value: &[u8]) -> bool {
+        let mut keys = self.keys(resource).filter(|key| !matches!(key.transformer, Transformer::Plain));
+        keys.any(|key| value.starts_with(&key.prefix[..]))
+    }
 }
 
 /// The resource and the group of a pattern.

@@ -38,6 +38,11 @@ impl DynamicEncryption {
         self.current.load_full()
     }
 
+    /// Fails unless every KMS plugin responds. Also tries again the seeds that a plugin has failed to decrypt.
+    pub(crate) async fn check_plugins(&self) -> Result<(), String> {
+        refresh_plugins(&self.current()).await
+    }
+
     /// Starts polling the file and the KMS plugins. The server is ready while all plugins respond.
     pub(crate) fn start(self: &Arc<Self>, health: &Health, drain: &Drain) {
         if let Some((path, loaded)) = self.source.clone() {

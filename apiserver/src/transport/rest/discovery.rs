@@ -39,8 +39,8 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
         !builtin.iter().any(|known| known.0 == *group && known.1 == *version)
     };
     versions.extend(custom.filter(is_own_version).chain(delegates));
-    if scheme.is_resource_metrics(metrics::GROUP, metrics::VERSION) {
-        versions.push((metrics::GROUP, metrics::VERSION, metrics::PRIORITIES));
+    for version in scheme.resource_metrics_versions() {
+        versions.push((metrics::GROUP, version, metrics::PRIORITIES));
     }
     let mut priorities: HashMap<&str, i32> = HashMap::new();
     for (group, _, (priority, _)) in &versions {
@@ -122,7 +122,7 @@ fn group_value(name: &str, versions: &[String]) -> Value {
 /// The document at `/api/v1` or `/apis/GROUP/VERSION`: resources and subresources.
 pub(super) fn resources(scheme: &Scheme, group: &str, version: &str) -> Option<Value> {
     if scheme.is_resource_metrics(group, version) {
-        return Some(documents::resource_list());
+        return Some(documents::resource_list(version));
     }
     let all = of_version(scheme, group, version);
     let first = all.first()?;
@@ -215,7 +215,7 @@ fn aggregated_group(scheme: &Scheme, name: &str, versions: &[String]) -> Value {
             return other.discovery();
         }
         if scheme.is_resource_metrics(name, version) {
-            return documents::aggregated();
+            return documents::aggregated(version);
         }
         let resources: Vec<_> = of_version(scheme, name, version).iter().map(resource_value).collect();
         json!({"version": version, "resources": resources, "freshness": "Current"})

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{Resource, printing};
+use api::json::JsonExt;
+use api::{Release, Resource, printing};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -13,13 +14,14 @@ use serde_json::{Value, json};
 use super::negotiation::{Format, Negotiated, View};
 use super::protobuf::{self, Encoder, TRANSCODE_SPEEDUP};
 use super::{lists, watch};
+use crate::admission::default_storage_class;
 use crate::audit::AuditContext;
 use crate::error::Error;
 use crate::handlers::Reply;
 use crate::offload;
 use crate::request::Query;
 use crate::scheme::{Scheme, versions};
-use crate::storage::{Object, Retention, is_custom};
+use crate::storage::{Object, Retention, is_custom, total_size};
 
 /// The approximate size of a chunk of a list's body.
 pub(super) const CHUNK_BYTES: usize = 128 << 10;
@@ -185,6 +187,9 @@ pub(super) struct Rows {
     pub(super) version: String,
     include: Include,
     pub(super) now: i64,
+    /// Whether these are StorageClasses, of which only a list's `default_class` is marked as the default.
+    marks_one_default: bool,
+    default_class: Option<String>,
 }
 
 /// The `includeObject` option of a table.
@@ -224,7 +229,18 @@ impl Rows {
             version: negotiated.version.clone(),
             include,
             now: Timestamp::now().as_second(),
+            marks_one_default: resource.builtin_kind() == "StorageClass" && Release::V1_37.is_reached(),
+            default_class: None,
         })
+    }
+
+    /// Notes what a row needs to know about the other objects of its list.
+    pub(super) async fn of_list(mut self, objects: &[Arc<Object>]) -> Self {
+        if self.marks_one_default {
+            offload::charge(total_size(objects)).await;
+            self.default_class = default_storage_class(objects);
+        }
+        self
     }
 
     /// The definitions of the columns, for objects of the kind or for its `Scale`.
@@ -232,15 +248,20 @@ impl Rows {
         printing::definitions(&self.stored, of_scale)
     }
 
-    /// Whether rows come with the metadata of their objects, and no more.
+    /// Whether rows come with the metadata of their objects, and no more, and depend on no other object.
     pub(super) fn is_brief(&self) -> bool {
-        matches!(self.include, Include::Metadata)
+        matches!(self.include, Include::Metadata) && !self.marks_one_default
     }
 
     pub(super) fn row(&self, object: Value) -> Value {
         let whole = matches!(self.include, Include::Object).then(|| object.clone());
         let shown = versions::to_stored(&self.resource, &self.stored, object);
         let mut row = printing::row(&self.stored, &shown, Some(self.now));
+        if self.marks_one_default {
+            let name = shown["metadata"]["name"].str();
+            let mark = if self.default_class.as_deref() == Some(name) { " (default)" } else { "" };
+            row["cells"][0] = format!("{name}{mark}").into();
+        }
         row["object"] = match (self.include, whole) {
             (Include::Metadata, _) => partial(shown, &self.version),
             (_, Some(whole)) => versions::to_served(&self.resource, whole),

@@ -78,6 +78,7 @@ pub(super) async fn encode(
         View::Table => {
             head.kind = "Table".to_owned();
             let rows = Rows::new(scheme, resource, negotiated, query)?;
+            let rows = rows.of_list(&list.objects).await;
             head.columns = Some(rows.columns(false));
             // Upstream returns null rows here.
             if list.objects.is_empty() && resource.columns.is_empty() {

@@ -26,7 +26,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http_body_util::BodyExt;
-use process::features::Feature;
+use process::features::{Feature, Gate};
 use tracing::Instrument;
 
 use self::negotiation::{Offer, View, negotiate};
@@ -67,8 +67,7 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let has_good_token = websocket::take_token(request.headers_mut());
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let route = RequestInfo::parse(request.method(), request.uri().path(), &query);
-    let accepts_gzip =
-        Feature::APIResponseCompression.is_enabled() && compression::is_accepted(request.headers());
+    let accepts_gzip = compression::is_accepted(request.headers());
     let for_watch = route.is_watch;
     let negotiated = negotiate(request.headers(), &query, Offer::ANY).unwrap_or_default();
     let context =
@@ -105,8 +104,12 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let is_stream = for_watch || connect::STREAMS.contains(&route.access.subresource.as_str());
     let mut response = context.audit.finish(response, is_stream).await;
     let is_proxied = response.extensions().get::<Proxied>().is_some();
-    if accepts_gzip && !is_stream && !is_proxied {
-        response = compression::compress(response);
+    if accepts_gzip && !is_proxied {
+        if !is_stream && Feature::APIResponseCompression.is_enabled() {
+            response = compression::compress(response);
+        } else if for_watch && is_watch_list(&query) && Gate::WatchListCompression.is_enabled() {
+            response = compression::compress_watch(response);
+        }
     }
     rest.filters.observe(&route.access, for_watch, response.status().as_u16(), &context);
     let headers = response.headers_mut();
@@ -125,6 +128,11 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
         headers.insert(CLIENT_ADDRESS, address);
     }
     response
+}
+
+/// Whether a watch takes the place of a list.
+fn is_watch_list(query: &Query) -> bool {
+    ["sendInitialEvents", "allowWatchBookmarks"].into_iter().all(|name| query.boolean(name) == Some(true))
 }
 
 fn requested_client_address(request: &http::Request<Body>) -> Option<HeaderValue> {

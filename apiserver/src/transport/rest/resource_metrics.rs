@@ -45,7 +45,7 @@ pub(super) async fn respond(
     warnings.add_wait_time(start.elapsed());
     let items = items?;
     offload::charge(items.len() * ITEM_COST).await;
-    let document = represent(kind, items, route.on_object, &negotiated, query)?;
+    let document = represent(kind, &access.version, items, route.on_object, &negotiated, query)?;
     Ok(value_response(StatusCode::OK, &document, &negotiated))
 }
 
@@ -65,6 +65,7 @@ fn locate(route: &RequestInfo) -> Result<Kind, Error> {
 
 fn represent(
     kind: Kind,
+    group_version: &str,
     mut items: Vec<Value>,
     is_single: bool,
     negotiated: &Negotiated,
@@ -79,7 +80,7 @@ fn represent(
                 let object = match include {
                     Include::Nothing => Value::Null,
                     Include::Metadata => partial(item, version),
-                    Include::Object => documents::object(kind, item),
+                    Include::Object => documents::object(kind, group_version, item),
                 };
                 json!({"cells": cells, "object": object})
             };
@@ -103,9 +104,9 @@ fn represent(
                 items = items.into_iter().map(documents::for_protobuf).collect();
             }
             Ok(if is_single {
-                documents::object(kind, items.remove(0))
+                documents::object(kind, group_version, items.remove(0))
             } else {
-                documents::list(kind, items)
+                documents::list(kind, group_version, items)
             })
         }
     }

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::metrics;
 use crate::offload::UNKNOWN_COST;
 use crate::request::Query;
-use crate::resource_metrics::{GROUP, VERSION};
+use crate::resource_metrics::GROUP;
 use crate::scheme::Scheme;
 use crate::storage::Caches;
 
@@ -212,8 +212,8 @@ fn paths(scheme: &Scheme) -> Vec<String> {
         paths.push(format!("/apis/{}", other.group));
         paths.push(format!("/{}", other.path()));
     }
-    if scheme.is_resource_metrics(GROUP, VERSION) {
-        paths.extend([format!("/apis/{GROUP}"), format!("/apis/{GROUP}/{VERSION}")]);
+    for version in scheme.resource_metrics_versions() {
+        paths.extend([format!("/apis/{GROUP}"), format!("/apis/{GROUP}/{version}")]);
     }
     paths.sort();
     paths.dedup();

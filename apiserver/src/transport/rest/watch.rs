@@ -23,7 +23,7 @@ use crate::scheme::Scheme;
 use crate::storage::{Object, Retention, WatchEvent};
 
 /// Events are written out together up to this many bytes: a watcher that does not read holds no more.
-const CHUNK: usize = 32 << 10;
+pub(super) const CHUNK: usize = 32 << 10;
 
 /// Responds with a stream of events.
 pub(super) fn watch(
