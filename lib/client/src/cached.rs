@@ -70,7 +70,7 @@ impl<K: Object> Cached for K {
 }
 
 /// The object with `null` for `metadata.managedFields`, which costs more to decode than most objects' rest.
-pub(crate) fn without_managed_fields(json: &Raw) -> Raw {
+pub fn without_managed_fields(json: &Raw) -> Raw {
     #[derive(Deserialize)]
     struct Metadata<'a> {
         #[serde(borrow, rename = "managedFields")]

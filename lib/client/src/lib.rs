@@ -46,7 +46,7 @@ mod typed;
 mod workqueue;
 
 pub use cache::{Cache, Change, Index, Informer};
-pub use cached::{Cached, Identity};
+pub use cached::{Cached, Identity, without_managed_fields};
 pub use compat::*;
 pub use config::{Config, Credentials, Protocol};
 pub use connection::Client;

@@ -67,7 +67,12 @@ trait Decode: Send + Sync {
     fn decode(&self, json: &Raw) -> Option<Item>;
 }
 
+/// Makes a cached value from an object's JSON.
+type FromJson<K> = fn(&Raw) -> Result<K, Error>;
+
 struct Decoder<K> {
+    /// Replaces [`Cached::from_json`].
+    from_json: OnceLock<FromJson<K>>,
     /// Set if objects are cached without their managed fields.
     drop_managed_fields: OnceLock<fn(&mut K)>,
     trim: OnceLock<fn(&mut K)>,
@@ -84,7 +89,8 @@ impl<K: Cached> Decoder<K> {
 impl<K: Cached> Decode for Decoder<K> {
     fn decode(&self, json: &Raw) -> Option<Item> {
         let cut = self.drop_managed_fields.get().map(|_| without_managed_fields(json));
-        let read: &dyn Fn(&Raw) -> _ = &|json| Ok(self.transform(K::from_json(json)?));
+        let from_json: FromJson<K> = self.from_json.get().copied().unwrap_or(K::from_json);
+        let read: &dyn Fn(&Raw) -> _ = &|json| Ok(self.transform(from_json(json)?));
         let decoded = decode_with(cut.as_ref().unwrap_or(json), read);
         decoded.inspect_err(|error| report_undecodable(&K::collection().resource, json, error)).ok()
     }
@@ -111,7 +117,11 @@ impl<K: Cached> Cache<K> {
             contents: RwLock::default(),
             synced: watch::Sender::new(false),
             missed: Notify::new(),
-            decoder: Decoder { drop_managed_fields: OnceLock::new(), trim: OnceLock::new() },
+            decoder: Decoder {
+                from_json: OnceLock::new(),
+                drop_managed_fields: OnceLock::new(),
+                trim: OnceLock::new(),
+            },
         }))
     }
 
@@ -340,6 +350,12 @@ impl<K: Cached> Informer<K> {
     /// since an update would erase what was trimmed.
     pub fn trimmed(self, trim: fn(&mut K)) -> Self {
         self.cache.0.decoder.trim.get_or_init(|| trim);
+        self
+    }
+
+    /// Decodes objects with `from_json` instead of [`Cached::from_json`]; the first call counts.
+    pub fn decoded_by(self, from_json: fn(&Raw) -> Result<K, Error>) -> Self {
+        self.cache.0.decoder.from_json.get_or_init(|| from_json);
         self
     }
 
