@@ -160,7 +160,7 @@ impl<'a> Metric<'a> {
             Source::Resource { name, .. } => format!("unable to get metrics for resource {name}: {cause}"),
             Source::Pods(metric) => format!("unable to get metric {}: {cause}", metric.name),
             Source::Object(MetricIdentifier { name, .. }, object) => {
-                format!("unable to get metric {name}: {} on {namespace} {}/{cause}", object.kind, object.name)
+                format!("unable to get metric {name} on {} {namespace}/{}: {cause}", object.kind, object.name)
             }
             Source::External(MetricIdentifier { name, selector }) => {
                 let selector = go_syntax(selector.as_ref());
