@@ -24,7 +24,6 @@ use crate::setup::Setup;
 use crate::{batch, discovery, pods, selection};
 
 const NAME: &str = "disruption-controller";
-const WORKERS: usize = 2;
 /// How long an entry stays in `disruptedPods` if its pod is never deleted.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
@@ -51,7 +50,8 @@ pub(super) fn register(setup: &mut Setup) {
         }
     });
     let ctx = setup.context("controllermanager");
-    setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
+    let workers = setup.flags.concurrent_disruption_syncs.into();
+    setup.workers(NAME, workers, &queue).skip_templates().sync_objects(ctx, sync);
 }
 
 fn selector(budget: &PodDisruptionBudget) -> Option<Labels> {

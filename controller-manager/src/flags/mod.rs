@@ -119,6 +119,9 @@ pub(crate) struct Flags {
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub(crate) terminated_pod_gc_threshold: usize,
+    /// Number of PodDisruptionBudgets that are reconciled concurrently.
+    #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) concurrent_disruption_syncs: u16,
     /// Do not force-detach a volume that an unhealthy node has not unmounted after six minutes. The out-of-service
     /// taint still forces the detach.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
