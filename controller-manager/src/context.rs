@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use client::{Api, Client, DeleteRequest, Error, EventType, Object, PatchKind, Recorder};
+use client::{Client, DeleteRequest, Error, EventType, Object, PatchKind, Recorder};
 use serde_json::{Value, json};
 
 use crate::caches::{Caches, Shared};
 use crate::live;
 use crate::object_meta::CachedObject;
 use crate::unconfirmed::UnconfirmedCreations;
+use crate::unknown_fields::Api;
 
 pub(crate) struct Context {
     /// Acts as the controller.
@@ -22,7 +23,7 @@ pub(crate) struct Context {
 impl Context {
     /// Calls that bypass the caches.
     pub(crate) fn api<K: Object>(&self) -> Api<K> {
-        self.client.api()
+        Api::new(&self.client)
     }
 
     /// Records a Normal event.
@@ -108,7 +109,7 @@ impl Context {
             (object.identity().key(), DeleteRequest { options: Some(live::if_unchanged(object)) });
         let response = match self.client.delete(&live::target::<K>(&key), &request).await {
             Err(error) if error.is_not_found() => None,
-            response => K::from_json(&response?).ok(),
+            response => K::read(&response?).ok(),
         };
         match response.filter(|now| now.meta_ref().is_terminating) {
             Some(terminating) => K::cache(&self.caches).observe_owned(terminating),

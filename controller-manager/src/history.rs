@@ -16,7 +16,7 @@ use crate::caches::Shared;
 use crate::context::Context;
 use crate::setup::Setup;
 use crate::steps::{Steps, is_transient};
-use crate::{controller_ref, live, selection, template_hash};
+use crate::{controller_ref, live, selection, template_hash, unknown_fields};
 
 /// An owner's revisions, split into that of its current template and the rest.
 #[derive(Debug)]
@@ -39,17 +39,20 @@ pub(crate) fn plan<O: Object>(
     mut revisions: Vec<Arc<ControllerRevision>>,
 ) -> History {
     revisions.sort_by_key(|revision| revision.revision);
-    let data = snapshot(template);
+    let whole_spec = unknown_fields::whole_pod_spec(owner, template);
+    let data = snapshot(template, whole_spec.as_ref());
     let same =
         revisions.iter().rposition(|revision| revision.data.as_ref().is_some_and(|known| known.0 == data));
     let same = same.or_else(|| {
         let latest = revisions.last().filter(|_| O::KIND == StatefulSet::KIND)?;
-        (defaulted_template(latest)? == *template).then(|| revisions.len() - 1)
+        let (known, whole) = defaulted_template(latest)?;
+        (known == *template && whole == whole_spec).then(|| revisions.len() - 1)
     });
     let found = same.map(|at| ControllerRevision::clone(&revisions.remove(at)));
     let next = revisions.last().map_or(0, |newest| newest.revision).saturating_add(1);
     let Some(mut current) = found else {
-        let current = new_revision(owner, template, collisions, hash_label, data, next);
+        let hash = template_hash::hash(template, whole_spec.as_ref(), collisions);
+        let current = new_revision(owner, template, &hash, hash_label, data, next);
         return History { current, is_changed: true, old: revisions };
     };
     let is_changed = current.revision < next;
@@ -58,8 +61,11 @@ pub(crate) fn plan<O: Object>(
 }
 
 /// A revision's data: the strategic merge patch that restores `template`.
-fn snapshot(template: &PodTemplateSpec) -> Value {
-    let mut template = to_value(template);
+fn snapshot(template: &PodTemplateSpec, whole_spec: Option<&Value>) -> Value {
+    let mut template = unknown_fields::to_value(template).expect("a template is less deep than its owner");
+    if let Some(spec) = whole_spec {
+        template["spec"] = spec.clone();
+    }
     template["$patch"] = "replace".into();
     json!({"spec": {"template": template}})
 }
@@ -70,31 +76,37 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
         .ok()
 }
 
-fn to_value(template: &PodTemplateSpec) -> Value {
-    serde_json::from_slice(&api::decode::to_vec(template)).expect("a template is less deep than its owner")
+/// The whole pod spec of a revision that has this [`template`]; `None` if it has no unknown field.
+pub(crate) fn whole_pod_spec(revision: &ControllerRevision, template: &PodTemplateSpec) -> Option<Value> {
+    unknown_fields::complete(&template.spec, revision.data.as_ref()?.0.pointer(unknown_fields::POD_SPEC)?)
 }
 
 /// A revision's template as the API server would store it now, so that a new default or encoding restarts no
-/// StatefulSet. Upstream: `setMatchesLatestExistingRevision`.
-fn defaulted_template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+/// StatefulSet. Also gives its whole pod spec, if that has unknown fields. Upstream:
+/// `setMatchesLatestExistingRevision`.
+fn defaulted_template(revision: &ControllerRevision) -> Option<(PodTemplateSpec, Option<Value>)> {
     let schema = api::schema::builtin(StatefulSet::GROUP, StatefulSet::VERSION, StatefulSet::KIND)?;
-    let mut set = json!({"spec": {"template": to_value(&template(revision)?)}});
+    let stored = template(revision)?;
+    let mut set = snapshot(&stored, whole_pod_spec(revision, &stored).as_ref());
     api::defaults::apply_to(&schema, &mut set);
-    api::decode::from_value(&set["spec"]["template"]).ok()
+
+    let defaulted = &set["spec"]["template"];
+    let known: PodTemplateSpec = api::decode::from_value(defaulted).ok()?;
+    let whole = unknown_fields::complete(&known.spec, &defaulted["spec"]);
+    Some((known, whole))
 }
 
 fn new_revision<O: Object>(
     owner: &O,
     template: &PodTemplateSpec,
-    collisions: Option<i32>,
+    hash: &str,
     hash_label: &str,
     data: Value,
     revision: i64,
 ) -> ControllerRevision {
-    let hash = template_hash::hash(template, collisions);
     let mut labels: BTreeMap<_, _> =
         template.metadata.iter().filter_map(|meta| meta.labels.clone()).flatten().collect();
-    labels.insert(hash_label.to_owned(), hash.clone());
+    labels.insert(hash_label.to_owned(), hash.to_owned());
     let mut name = owner.name().to_owned();
     // The longest name that leaves room for a hash, as upstream cuts it.
     name.truncate(223);
@@ -242,6 +254,26 @@ mod tests {
             let revisions = vec![stored(2, latest), stored(1, older)];
             let history = plan(&StatefulSet::default(), &template, None, "hash", revisions);
             assert_eq!((history.current.revision, history.is_changed, history.old.len()), expected);
+        }
+    }
+
+    #[test]
+    fn a_change_of_only_an_unknown_field_is_a_new_revision() {
+        let plan_with = |later: Value, revisions| {
+            let spec = json!({"containers": [], "later": later});
+            let mut set = json!({"spec": {"template": {"spec": spec}}});
+            api::defaults::apply_to(&api::schema::builtin("apps", "v1", "StatefulSet").unwrap(), &mut set);
+            let set: StatefulSet = crate::tests::fixtures::read(&set);
+            plan(&set, &set.spec.as_ref().unwrap().template, None, "hash", revisions)
+        };
+
+        for before in [json!(null), json!(1)] {
+            let first = Arc::new(plan_with(before.clone(), Vec::new()).current);
+            for now in [json!(null), json!(1), json!(2)] {
+                let history = plan_with(now.clone(), vec![first.clone()]);
+                assert_eq!(history.is_changed, now != before, "{before} {now}");
+                assert_eq!(history.current.name() != first.name(), now != before, "{before} {now}");
+            }
         }
     }
 

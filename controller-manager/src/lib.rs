@@ -4,12 +4,14 @@
 //! - `caches`, `context`, `setup`: shared informers, clients and workers
 //! - `controller_ref`, `pod_control`, `history`: adoption, pod writes, ControllerRevisions
 //! - `live`: uncached reads before a destructive write
+//! - `unknown_fields`, `kinds`: the fields and kinds that `k8s-openapi` lacks
 //! - `steps`: keeps a sync going after a rejected write
 //! - `pods`, `selection`: the cached form of a pod, and selectors as index lookups
 
 mod annotations;
 mod batch;
 mod caches;
+mod conditions;
 mod context;
 mod controller_ref;
 mod controllers;
@@ -17,6 +19,7 @@ mod discovery;
 mod flags;
 mod history;
 mod int_or_percent;
+mod kinds;
 mod live;
 mod nodes;
 mod object_meta;
@@ -31,6 +34,7 @@ mod template_hash;
 mod tests;
 mod token_signer;
 mod unconfirmed;
+mod unknown_fields;
 
 use std::ffi::OsString;
 use std::time::Duration;

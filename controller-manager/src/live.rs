@@ -55,22 +55,22 @@ pub(crate) async fn find<K: Object>(client: &Client, key: &Key) -> Result<Option
 }
 
 /// Reads one object as its cache holds it.
-pub(crate) async fn get<K: Cached>(client: &Client, key: &Key) -> Result<Option<K>, Error> {
+pub(crate) async fn get<K: CachedObject>(client: &Client, key: &Key) -> Result<Option<K>, Error> {
     match client.get(&target::<K>(key)).await {
         Err(error) if error.is_not_found() => Ok(None),
-        json => K::from_json(&json?).map(Some),
+        json => K::read(&json?).map(Some),
     }
 }
 
 /// Applies a strategic patch to an object, or to a subresource of it.
-pub(crate) async fn patch<K: Cached>(
+pub(crate) async fn patch<K: CachedObject>(
     client: &Client,
     key: &Key,
     subresource: &str,
     patch: &Value,
 ) -> Result<K, Error> {
     let (target, body) = (target::<K>(key).sub(subresource), patch.to_string().into());
-    K::from_json(&client.patch(&target, PatchKind::Strategic, body, &WriteOptions::default()).await?)
+    K::read(&client.patch(&target, PatchKind::Strategic, body, &WriteOptions::default()).await?)
 }
 
 pub(crate) fn target<K: Cached>(key: &Key) -> Target {
@@ -99,7 +99,7 @@ pub(crate) async fn scan_metadata(
 }
 
 /// The objects of a namespace, or of all (`""`), that `options` select and `keep` accepts.
-pub(crate) async fn list<K: Cached>(
+pub(crate) async fn list<K: CachedObject>(
     client: &Client,
     namespace: &str,
     options: ListOptions,
@@ -107,7 +107,7 @@ pub(crate) async fn list<K: Cached>(
 ) -> Result<Vec<Arc<K>>, Error> {
     let (target, mut kept) = (K::collection().in_namespace(namespace), Vec::new());
     let mut read = |json: &Raw| {
-        kept.extend(Some(K::from_json(json)?).filter(&keep).map(Arc::new));
+        kept.extend(Some(K::read(json)?).filter(&keep).map(Arc::new));
         Ok(())
     };
     scan_json(client, &target, options, View::Whole, &mut read).await?;

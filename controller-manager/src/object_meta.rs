@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::{Cached, Client, Informer, Key, Object};
+use client::{Cached, Client, Error, Informer, Key, Object, Raw};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+use crate::unknown_fields;
 
 /// Labels or annotations.
 pub(crate) type Map = BTreeMap<String, String>;
@@ -35,6 +37,11 @@ pub(crate) trait CachedObject: Cached + Clone {
     /// An informer that keeps no `managedFields`.
     fn informer(client: &Client) -> Informer<Self>;
 
+    /// Decodes a response as the informer would.
+    fn read(json: &Raw) -> Result<Self, Error> {
+        Self::from_json(json)
+    }
+
     fn meta_ref(&self) -> MetaRef<'_>;
 
     /// The resourceVersion, for a precondition.
@@ -55,7 +62,11 @@ impl<K: Object> CachedObject for K {
     }
 
     fn informer(client: &Client) -> Informer<Self> {
-        Informer::new(client).without_managed_fields()
+        Informer::new(client).without_managed_fields().decoded_by(unknown_fields::decode)
+    }
+
+    fn read(json: &Raw) -> Result<Self, Error> {
+        unknown_fields::decode(&client::without_managed_fields(json))
     }
 
     fn meta_ref(&self) -> MetaRef<'_> {

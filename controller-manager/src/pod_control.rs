@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
 use crate::context::Context;
-use crate::live;
 use crate::pods::Pod;
+use crate::{live, unknown_fields};
 
 /// How long the store gets to commit a write whose connection has broken.
 const COMMIT_DELAY: Duration = Duration::from_secs(1);
@@ -64,8 +64,8 @@ pub(crate) async fn delete_for(ctx: &Context, owner: &impl Object, pod: &Pod) ->
 /// Creates a pod, shows it in the cache, and returns its name.
 pub(crate) async fn create(ctx: &Context, pod: &v1::Pod) -> Result<String, Error> {
     let target = Pod::collection().in_namespace(pod.namespace());
-    let json = api::decode::to_vec(pod);
-    let created = Pod::from_json(&ctx.client.create(&target, json.into(), &WriteOptions::default()).await?)?;
+    let json = unknown_fields::encode(pod)?;
+    let created = Pod::from_json(&ctx.client.create(&target, json, &WriteOptions::default()).await?)?;
     let name = created.name().to_owned();
     ctx.caches.pods.observe_owned(created);
     Ok(name)

@@ -1,11 +1,17 @@
 //! The pod template hash that names ReplicaSets and ControllerRevisions. Upstream: `ComputeHash`.
 
-use serde::Serialize;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use serde_json::Value;
 
 /// FNV-1a of the template's JSON and the collision count. The value differs from upstream's, which hashes a dump of
-/// Go structs.
-pub(crate) fn hash(template: &impl Serialize, collisions: Option<i32>) -> String {
+/// Go structs. `whole_spec` is the pod spec with its unknown fields, if it has any.
+pub(crate) fn hash(
+    template: &PodTemplateSpec,
+    whole_spec: Option<&Value>,
+    collisions: Option<i32>,
+) -> String {
     let mut json = api::decode::to_vec(template);
+    json.extend(whole_spec.map(api::decode::to_vec).unwrap_or_default());
     if let Some(collisions) = collisions {
         json.extend(collisions.to_le_bytes());
     }
@@ -21,6 +27,12 @@ fn safe_encode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ordinary_template_keeps_the_hash_that_0_4_0_gave_it() {
+        let json = r#"{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"image":"i","name":"c"}]}}"#;
+        assert_eq!(hash(&serde_json::from_str(json).unwrap(), None, None), "9db584f49");
+    }
 
     #[test]
     fn hashes_use_upstreams_alphabet() {

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use client::{Api, Cache, Error, Informer, Key, Next, Object, WorkQueue};
+use client::{Cache, Error, Informer, Key, Next, Object, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use process::jwt::{Algorithm, SigningKey};
 
 use super::token_cleaner::{TYPE, is_expired};
+use crate::object_meta::CachedObject;
 use crate::setup::Setup;
+use crate::unknown_fields::Api;
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
@@ -22,7 +24,7 @@ const SIGNATURE: &str = "jws-kubeconfig-";
 pub(super) fn register(setup: &mut Setup) {
     let (queue, key) = (WorkQueue::new(), || Key::new(NAMESPACE, NAME));
     let (map_changed, token_changed) = (queue.clone(), queue.clone());
-    let map_informer = Informer::<ConfigMap>::new(&setup.client)
+    let map_informer = ConfigMap::informer(&setup.client)
         .in_namespace(NAMESPACE)
         .fields(&format!("metadata.name={NAME}"))
         .on_change(move |_| map_changed.add(key()));
@@ -35,7 +37,7 @@ pub(super) fn register(setup: &mut Setup) {
         map_informer.start(&drain);
         token_informer.start(&drain);
     });
-    let api = setup.client.api::<ConfigMap>();
+    let api = Api::<ConfigMap>::new(&setup.client);
     let subject = maps.clone();
     let subject = move |_: &_, key: &_| subject.get(key).as_deref().map(client::reference);
     setup.workers("bootstrap-signer-controller", 1, &queue).sync_keys(subject, (api, maps, tokens), sync);

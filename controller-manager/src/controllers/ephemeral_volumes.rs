@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Change, Error, Key, Next, Object, WorkQueue};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{EphemeralVolumeSource, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
 use crate::steps::Steps;
+use crate::unknown_fields;
 
 const NAME: &str = "ephemeral-volume-controller";
 const COMPONENT: &str = "ephemeral_volume";
@@ -28,7 +30,7 @@ fn plan(
         return Vec::new();
     }
     let missing = pod.volumes.iter().filter_map(|volume| {
-        let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
+        let source = volume.ephemeral.as_deref()?;
         let key = Key::new(pod.namespace(), format!("{}-{}", pod.name(), volume.name));
         if let Some(claim) = find(&key) {
             let is_own = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
@@ -36,19 +38,32 @@ fn plan(
             let error = format!("PVC {key} was not created for pod {pod} (pod is not owner)");
             return (!is_own).then(|| (volume.name.clone(), Err(error)));
         }
-        let meta = template.metadata.clone().unwrap_or_default();
-        let metadata = ObjectMeta {
-            name: Some(key.name),
-            namespace: Some(key.namespace),
-            labels: meta.labels,
-            annotations: meta.annotations,
-            owner_references: Some(vec![pod.controller_reference()]),
-            ..Default::default()
-        };
-        let spec = Some(template.spec.clone());
-        Some((volume.name.clone(), Ok(PersistentVolumeClaim { metadata, spec, status: None })))
+        let claim = new_claim(pod, key, source.as_bytes()).map_err(|error| error.to_string());
+        Some((volume.name.clone(), claim.transpose()?))
     });
     missing.collect()
+}
+
+/// The claim for the JSON of an ephemeral volume's source; `None` if that has no template.
+fn new_claim(pod: &Pod, key: Key, source: &[u8]) -> Result<Option<PersistentVolumeClaim>, Error> {
+    let known: EphemeralVolumeSource = client::decode(source)?;
+    let Some(template) = known.volume_claim_template else { return Ok(None) };
+
+    let meta = template.metadata.unwrap_or_default();
+    let metadata = ObjectMeta {
+        name: Some(key.name),
+        namespace: Some(key.namespace),
+        labels: meta.labels,
+        annotations: meta.annotations,
+        owner_references: Some(vec![pod.controller_reference()]),
+        ..Default::default()
+    };
+    let stored: Value = client::decode(source)?;
+    let whole_spec = unknown_fields::complete(&template.spec, &stored["volumeClaimTemplate"]["spec"]);
+
+    let mut claim = PersistentVolumeClaim { metadata, spec: Some(template.spec), status: None };
+    unknown_fields::attach(&mut claim, "/spec", whole_spec);
+    Ok(Some(claim))
 }
 
 pub(super) fn register(setup: &mut Setup) {

@@ -26,6 +26,7 @@ mod node_ipam;
 mod node_lifecycle;
 mod node_load_balancer;
 mod node_ttl;
+mod pod_certificate_cleaner;
 mod pod_gc;
 mod policy_status;
 mod replicaset;
@@ -35,17 +36,21 @@ mod role_aggregation;
 mod service_cidrs;
 mod stale_disruptions;
 mod statefulset;
+mod storage_migration;
 mod taint_eviction;
 mod template_history;
 #[cfg(test)]
 mod tests;
 mod token_cleaner;
 mod token_secrets;
+mod trust_bundle_publisher;
 mod ttl_after_finished;
 mod volumes;
 
 use anyhow::bail;
+use api::Gate;
 use client::{Cached, Informer, Key, WorkQueue};
+use tracing::info;
 
 use crate::caches::Requirements;
 use crate::setup::Setup;
@@ -58,12 +63,25 @@ pub(crate) struct Controller {
     /// Registers the controller's event handlers and workers.
     register: fn(&mut Setup),
     required: Requirements,
+    /// The feature without which it does not run.
+    gate: Option<Gate>,
 }
 
 impl Controller {
     /// Registers the controller, to start once the APIs that it requires are served.
     pub(crate) fn add_to(&self, setup: &mut Setup) {
+        if let Some(gate) = self.gate.filter(|gate| !gate.is_enabled()) {
+            return info!(
+                controller = self.name,
+                gate = gate.name(),
+                "not starting a controller whose gate is off"
+            );
+        }
         setup.register(self.name, self.required, self.register);
+    }
+
+    const fn behind(self, gate: Gate) -> Self {
+        Self { gate: Some(gate), ..self }
     }
 
     const fn requires(self, required: Requirements) -> Self {
@@ -72,7 +90,7 @@ impl Controller {
 }
 
 const fn controller(name: &'static str, account: &'static str, register: fn(&mut Setup)) -> Controller {
-    Controller { name, account: Some(account), register, required: |_| Vec::new() }
+    Controller { name, account: Some(account), register, required: |_| Vec::new(), gate: None }
 }
 
 #[rustfmt::skip]
@@ -116,6 +134,8 @@ const ALL: &[Controller] = &[
         .requires(|caches| vec![&caches.horizontal_autoscalers]),
     controller("job-controller", "job-controller", job::register)
         .requires(|caches| vec![&caches.jobs]),
+    controller("kube-apiserver-serving-clustertrustbundle-publisher-controller", "kube-apiserver-serving-clustertrustbundle-publisher", trust_bundle_publisher::register)
+        .behind(Gate::ClusterTrustBundle),
     controller("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", legacy_tokens::register),
     controller("local-volume-provisioner-controller", "local-volume-provisioner", volumes::local::register)
         .requires(|caches| vec![&caches.storage_classes]),
@@ -132,6 +152,8 @@ const ALL: &[Controller] = &[
     controller("persistentvolume-protection-controller", "pv-protection-controller", volumes::register_volume_protection),
     controller("persistentvolumeclaim-protection-controller", "pvc-protection-controller", volumes::register_claim_protection),
     controller("pod-garbage-collector-controller", "pod-garbage-collector", pod_gc::register),
+    controller("podcertificaterequest-cleaner-controller", "podcertificaterequestcleaner", pod_certificate_cleaner::register)
+        .behind(Gate::PodCertificateRequest),
     controller("replicaset-controller", "replicaset-controller", |setup| {
         replicaset::register(setup);
         deployment::template::register_status(setup);
@@ -144,7 +166,7 @@ const ALL: &[Controller] = &[
     controller("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", namespace_defaults::register_root_ca),
     controller("service-ca-certificate-publisher-controller", "root-ca-cert-publisher", namespace_defaults::register_service_ca),
     controller("serviceaccount-controller", "service-account-controller", namespace_defaults::register_service_accounts),
-    Controller { name: "serviceaccount-token-controller", account: None, register: token_secrets::register, required: |_| Vec::new() },
+    Controller { name: "serviceaccount-token-controller", account: None, register: token_secrets::register, required: |_| Vec::new(), gate: None },
     controller("service-cidr-controller", "service-cidrs-controller", service_cidrs::register)
         .requires(|caches| vec![&caches.service_cidrs]),
     controller("service-lb-controller", "service-controller", |setup| {
@@ -153,6 +175,8 @@ const ALL: &[Controller] = &[
     }),
     controller("statefulset-controller", "statefulset-controller", statefulset::register)
         .requires(|caches| vec![&caches.stateful_sets, &caches.revisions]),
+    controller("storage-version-migrator-controller", "storage-version-migrator-controller", storage_migration::register)
+        .behind(Gate::StorageVersionMigrator),
     controller("taint-eviction-controller", "node-controller", taint_eviction::register),
     controller("token-cleaner-controller", "token-cleaner", token_cleaner::register),
     controller("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished::register)

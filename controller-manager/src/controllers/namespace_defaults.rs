@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::{Api, Cache, Change, Error, Informer, Key, Next, Object, WorkQueue};
+use client::{Cache, Change, Error, Informer, Key, Next, Object, WorkQueue};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tracing::warn;
 
 use crate::caches::Informers;
 use crate::setup::Setup;
+use crate::unknown_fields::Api;
 
 const WORKERS: usize = 2;
 
@@ -125,7 +126,7 @@ fn run<K: Object>(
         let object = desired(namespace.name(), current.as_deref()).filter(|_| !namespace.is_terminating());
         write(api, cache.clone(), object)
     };
-    let api = setup.client.api::<K>();
+    let api = Api::<K>::new(&setup.client);
     setup.workers(controller, WORKERS, &queue).sync_objects(api, sync);
 }
 

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Cache, Change, Error, Informer, Key, Next, Object, WorkQueue, reference};
+use client::{Cache, Change, Error, Key, Next, Object, WorkQueue, reference};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use process::Reloading;
 
 use crate::context::Context;
+use crate::object_meta::CachedObject;
 use crate::setup::Setup;
 use crate::steps::Steps;
 use crate::token_signer::Signer;
@@ -26,8 +27,7 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 pub(super) fn register(setup: &mut Setup) {
     let (queue, deleted) = (WorkQueue::new(), WorkQueue::new());
     let (changed, gone) = (queue.clone(), deleted.clone());
-    let mut informer =
-        Informer::<Secret>::new(&setup.client).fields("type=kubernetes.io/service-account-token");
+    let mut informer = Secret::informer(&setup.client).fields("type=kubernetes.io/service-account-token");
     informer.add_event_handler(move |change| {
         if change.new.is_some() { &changed } else { &gone }.add(change.object().key())
     });

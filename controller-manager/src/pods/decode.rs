@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use client::Interner;
 use client::projection::RawField;
-use k8s_openapi::api::core::v1::{EphemeralVolumeSource, NodeAffinity, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::Result;
@@ -18,7 +18,7 @@ static NAMES: Interner<str> = Interner::new();
 static LABELS: Interner<Map> = Interner::new();
 static OWNERS: Interner<[OwnerReference]> = Interner::new();
 static FINALIZERS: Interner<[String]> = Interner::new();
-static EPHEMERALS: Interner<EphemeralVolumeSource> = Interner::new();
+static EPHEMERALS: Interner<str> = Interner::new();
 static SPECS: Interner<PodSpec> = Interner::new();
 static STATUSES: Interner<PodStatus> = Interner::new();
 
@@ -202,7 +202,7 @@ pub(super) fn pod(json: &[u8]) -> Result<Pod> {
         target_node: affinity.as_ref().and_then(required_node).map(|name| NAMES.intern(name)),
         spec: SPECS.get_or_decode(&serde_json::to_string(&spec)?)?,
         hostname: spec.hostname,
-        volumes: volumes(spec.volumes.unwrap_or_default())?,
+        volumes: volumes(spec.volumes.unwrap_or_default()),
         status: STATUSES.get_or_decode(&serde_json::to_string(&status)?)?,
         times: times(&status),
         ips: match status.pod_ips.filter(|all| !all.is_empty()) {
@@ -233,15 +233,13 @@ fn required_node(affinity: &NodeAffinity) -> Option<&str> {
     }
 }
 
-fn volumes(all: Vec<Volume<'_>>) -> Result<Box<[ClaimVolume]>> {
+fn volumes(all: Vec<Volume<'_>>) -> Box<[ClaimVolume]> {
     let claims =
         all.into_iter().filter(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
-    let volume = |volume: Volume<'_>| {
-        Ok(ClaimVolume {
-            name: volume.name.into_owned(),
-            claim: volume.persistent_volume_claim.map(|source| source.name),
-            ephemeral: volume.ephemeral.map(|text| EPHEMERALS.get_or_decode(text.get())).transpose()?,
-        })
+    let volume = |volume: Volume<'_>| ClaimVolume {
+        name: volume.name.into_owned(),
+        claim: volume.persistent_volume_claim.map(|source| source.name),
+        ephemeral: volume.ephemeral.map(|text| EPHEMERALS.intern(text.get())),
     };
     claims.map(volume).collect()
 }

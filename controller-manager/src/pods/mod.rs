@@ -33,6 +33,18 @@ pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !pod.is_terminating()
 }
 
+/// Whether no container of the pod runs or will run.
+pub(crate) fn is_terminated(pod: &Pod) -> bool {
+    let status = &pod.status;
+    let lists =
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let mut states = lists.into_iter().flatten().flatten().map(|status| status.state.as_ref());
+    is_finished(pod)
+        || pod.is_terminating()
+            && states
+                .all(|state| state.is_some_and(|state| state.terminated.is_some() || state.waiting.is_some()))
+}
+
 /// The condition of that type. The projection keeps transition times in [`Pod::times`] instead.
 pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     pod.status.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)

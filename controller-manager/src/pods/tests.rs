@@ -113,7 +113,7 @@ fn check_own_parts(pod: &Pod, whole: &v1::Pod) {
     let volumes = volumes.map(|one| ClaimVolume {
         name: one.name,
         claim: one.persistent_volume_claim.map(|source| source.claim_name),
-        ephemeral: one.ephemeral.map(Arc::new),
+        ephemeral: one.ephemeral.map(|source| json!(source).to_string().into()),
     });
     assert_eq!(*pod.volumes, Vec::from_iter(volumes));
     let changed = |kind: &str| {

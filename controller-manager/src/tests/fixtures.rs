@@ -10,6 +10,11 @@ pub(crate) fn parse<T: DeserializeOwned>(value: &Value) -> T {
     serde_json::from_value(value.clone()).unwrap()
 }
 
+/// Decodes an object as the caches do, with its unknown fields.
+pub(crate) fn read<K: client::Object>(value: &Value) -> K {
+    crate::unknown_fields::decode(&value.to_string().into()).unwrap()
+}
+
 /// The object with another value at a path such as `spec.replicas`.
 pub(crate) fn with(object: &Value, path: &str, value: Value) -> Value {
     let mut object = object.clone();

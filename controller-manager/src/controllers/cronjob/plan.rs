@@ -10,6 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::unknown_fields;
+
 /// Added to each wait, so that the clock is surely past the scheduled time.
 const MARGIN: Duration = Duration::from_millis(100);
 /// More missed start times than this cause a Warning event.
@@ -208,7 +210,7 @@ fn job(cron: &CronJob, name: String, time: Timestamp) -> Job {
         zoned.map_or_else(|| time.to_string(), |time| time.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string());
     let mut annotations: BTreeMap<_, _> = meta.annotations.unwrap_or_default();
     annotations.insert("batch.kubernetes.io/cronjob-scheduled-timestamp".to_owned(), written);
-    Job {
+    let mut job = Job {
         metadata: ObjectMeta {
             name: Some(name),
             namespace: cron.metadata.namespace.clone(),
@@ -219,7 +221,9 @@ fn job(cron: &CronJob, name: String, time: Timestamp) -> Job {
         },
         spec: template.spec,
         status: None,
-    }
+    };
+    unknown_fields::inherit(&mut job, "/spec", cron, "/spec/jobTemplate/spec");
+    job
 }
 
 /// The status once the planned job has been created.

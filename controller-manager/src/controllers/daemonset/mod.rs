@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
 use crate::steps::{Steps, SyncError};
-use crate::{batch, controller_ref, history, live, pod_control, pods, taints};
+use crate::{batch, controller_ref, history, live, pod_control, pods, taints, unknown_fields};
 
 const NAME: &str = "daemonset-controller";
 const WORKERS: usize = 2;
@@ -216,6 +216,7 @@ impl Controller {
         let template = placement::template(set, hash);
         let (_, failure) = batch::slow_start(plan.create.len(), &template, |at| {
             let mut pod = pods::from_template(&template, set.controller_reference(), set.namespace());
+            unknown_fields::inherit(&mut pod, "/spec", set, unknown_fields::POD_SPEC);
             placement::pin_to_node(pod.spec.get_or_insert_default(), &plan.create[at]);
             async move { pod_control::create_for(&self.ctx, set, &pod).await }
         })

@@ -7,9 +7,10 @@ use client::Object;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 
 use super::limits::Limits;
-use crate::{annotations, template_hash};
+use crate::{annotations, template_hash, unknown_fields};
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
@@ -30,32 +31,86 @@ const MAX_HISTORY_LENGTH: usize = 2_000;
 /// The maximum length of an object's name.
 const MAX_NAME_LENGTH: usize = 253;
 
-fn template_of(deployment: &Deployment) -> PodTemplateSpec {
-    deployment.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default()
+/// A pod template without the hash label.
+#[derive(PartialEq)]
+struct Template {
+    known: PodTemplateSpec,
+    /// The pod spec with its unknown fields, if it has any.
+    whole_spec: Option<Value>,
 }
 
-fn without_hash(mut template: PodTemplateSpec) -> PodTemplateSpec {
-    let meta = template.metadata.get_or_insert_default();
-    meta.labels.get_or_insert_default().remove(HASH_LABEL);
-    template
+impl Template {
+    fn new(owner: &impl Object, mut known: PodTemplateSpec) -> Self {
+        known.metadata.get_or_insert_default().labels.get_or_insert_default().remove(HASH_LABEL);
+        Self { whole_spec: unknown_fields::whole_pod_spec(owner, &known), known }
+    }
+
+    fn of_deployment(deployment: &Deployment) -> Self {
+        Self::new(deployment, deployment.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default())
+    }
+
+    fn of_set(set: &ReplicaSet) -> Option<Self> {
+        Some(Self::new(set, set.spec.as_ref()?.template.clone()?))
+    }
+
+    fn is_in(&self, set: &ReplicaSet) -> bool {
+        Self::of_set(set).as_ref() == Some(self)
+    }
+
+    /// Whether the set was created from this template, which has `hash`. An API server keeps a field in a stored
+    /// Deployment even if it does not know it or has its gate off, but drops it from a new ReplicaSet. Another attempt
+    /// would fare the same.
+    fn is_source_of(&self, set: &ReplicaSet, hash: &str) -> bool {
+        let known = |template: &Self| unknown_fields::to_value(&template.known).ok();
+        set.metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(HASH_LABEL))
+            .is_some_and(|label| label == hash)
+            && Self::of_set(set)
+                .and_then(|kept| known(&kept).zip(known(self)))
+                .is_some_and(|(kept, sent)| is_remainder(&kept, &sent))
+    }
 }
 
-/// The index of the oldest ReplicaSet with the Deployment's template. `sets` are sorted by creation time. Upstream:
-/// `FindNewReplicaSet`.
+/// Whether `kept` is `sent` without some fields and items.
+fn is_remainder(kept: &Value, sent: &Value) -> bool {
+    match (kept, sent) {
+        (Value::Object(kept), Value::Object(sent)) => kept.iter().all(|(name, kept)| {
+            // A volume that has lost its source gets this one by default.
+            sent.get(name).map_or(name == "emptyDir", |sent| is_remainder(kept, sent))
+        }),
+        (Value::Array(kept), Value::Array(sent)) => {
+            let mut sent = sent.iter();
+            kept.iter().all(|kept| sent.any(|sent| is_remainder(kept, sent)))
+        }
+        _ => kept == sent,
+    }
+}
+
+/// The hash that a new ReplicaSet of the Deployment gets.
+fn hash_of(deployment: &Deployment) -> String {
+    let empty = PodTemplateSpec::default();
+    let template = deployment.spec.as_ref().map_or(&empty, |spec| &spec.template);
+    let collisions = deployment.status.as_ref().and_then(|status| status.collision_count);
+    template_hash::hash(template, unknown_fields::whole_pod_spec(deployment, template).as_ref(), collisions)
+}
+
+/// The index of the oldest ReplicaSet with the Deployment's template, or else of one that was created from it. `sets`
+/// are sorted by creation time. Upstream: `FindNewReplicaSet`.
 pub(super) fn find(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Option<usize> {
-    let desired = without_hash(template_of(deployment));
-    sets.iter().position(|set| has_template(set, &desired))
-}
-
-fn has_template(set: &ReplicaSet, desired: &PodTemplateSpec) -> bool {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.clone());
-    template.is_some_and(|template| without_hash(template) == *desired)
+    let desired = Template::of_deployment(deployment);
+    sets.iter().position(|set| desired.is_in(set)).or_else(|| {
+        let hash = hash_of(deployment);
+        sets.iter().position(|set| desired.is_source_of(set, &hash))
+    })
 }
 
 /// Whether an existing ReplicaSet belongs to the Deployment and has its template, so that its name is no collision.
 pub(super) fn is_same_revision(deployment: &Deployment, set: &ReplicaSet) -> bool {
     let is_owner = set.controller().is_some_and(|owner| owner.uid == deployment.uid());
-    is_owner && has_template(set, &without_hash(template_of(deployment)))
+    let desired = Template::of_deployment(deployment);
+    is_owner && (desired.is_in(set) || desired.is_source_of(set, &hash_of(deployment)))
 }
 
 /// The number in an object's revision annotation; 0 without one.
@@ -72,8 +127,7 @@ pub(super) fn annotate<K: Object>(object: &mut K, name: &str, value: &str) -> bo
 /// A ReplicaSet for the Deployment's template, with no replicas yet.
 pub(super) fn new_set(deployment: &Deployment, revision: i64) -> ReplicaSet {
     let spec = deployment.spec.clone().unwrap_or_default();
-    let collisions = deployment.status.as_ref().and_then(|status| status.collision_count);
-    let hash = template_hash::hash(&spec.template, collisions);
+    let hash = hash_of(deployment);
     let mut template = spec.template;
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
     labels.insert(HASH_LABEL.to_owned(), hash.clone());
@@ -98,6 +152,7 @@ pub(super) fn new_set(deployment: &Deployment, revision: i64) -> ReplicaSet {
         }),
         status: None,
     };
+    unknown_fields::inherit(&mut set, "/spec/template", deployment, "/spec/template");
     sync_revision(deployment, &mut set, revision);
     set_replica_annotations(&mut set, Limits::of(deployment));
     set
@@ -148,6 +203,7 @@ pub(super) fn set_replica_annotations(set: &mut ReplicaSet, limits: Limits) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::fixtures::{read, with};
     use serde_json::json;
 
     #[test]
@@ -174,6 +230,46 @@ mod tests {
         assert_eq!(deployments.map(|deployment| find(&deployment, &sets)), [Some(0), Some(1)]);
         let hash = sets[0].name().strip_prefix("web-").unwrap();
         assert_eq!(json!(sets[0].spec)["selector"]["matchLabels"][HASH_LABEL], hash);
+    }
+
+    fn deployment(pod_spec: &Value) -> Deployment {
+        read(&json!({"metadata": {"name": "web", "uid": "web"}, "spec": {"template": {"spec": pod_spec}}}))
+    }
+
+    /// The Deployment's new ReplicaSet, as the API server gets it.
+    fn sent_set(deployment: &Deployment) -> Value {
+        serde_json::from_slice(&unknown_fields::encode(&new_set(deployment, 1)).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_change_of_only_an_unknown_field_needs_another_set() {
+        let deployments = [json!(null), json!(1), json!(2)].map(|later| deployment(&json!({"later": later})));
+        let sets =
+            deployments.each_ref().map(|deployment| Arc::new(read::<ReplicaSet>(&sent_set(deployment))));
+
+        for (index, deployment) in deployments.iter().enumerate() {
+            assert_eq!(find(deployment, &sets[..index]), None);
+            assert_eq!(find(deployment, &sets), Some(index));
+        }
+        assert!(sets[0].name() != sets[1].name() && sets[1].name() != sets[2].name());
+    }
+
+    #[test]
+    fn a_set_from_which_the_server_dropped_a_field_is_no_collision() {
+        let volumes = |source: &str| json!({"volumes": [{"name": "v", source: {}}]});
+        for (sent, kept, is_same) in [
+            (json!({"later": 1}), json!({}), true),
+            (json!({"hostnameOverride": "gated"}), json!({}), true),
+            (volumes("laterSource"), volumes("emptyDir"), true),
+            (json!({}), json!({"laterDefault": 1}), true),
+            (json!({"hostname": "a"}), json!({"hostname": "b"}), false),
+            (json!({}), json!({"hostname": "b"}), false),
+        ] {
+            let deployment = deployment(&sent);
+            let set: ReplicaSet = read(&with(&sent_set(&deployment), "spec.template.spec", kept));
+            assert_eq!(is_same_revision(&deployment, &set), is_same, "{sent}");
+            assert_eq!(find(&deployment, &[Arc::new(set)]).is_some(), is_same, "{sent}");
+        }
     }
 
     mod recorded {

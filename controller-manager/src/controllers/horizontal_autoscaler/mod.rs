@@ -21,6 +21,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::Gate;
 use api::selector::Labels;
 use client::{Change, Client, Error, Key, Next, Object, WorkQueue, reference};
 use jiff::Timestamp;
@@ -322,7 +323,7 @@ impl Controller {
 
     /// Fails if the autoscaler has changed since it was cached.
     async fn confirm(&self, autoscaler: &HorizontalPodAutoscaler) -> Result<(), Error> {
-        // Autoscalers have no generation.
+        // Before Kubernetes 1.37, autoscalers have no generation.
         let live = self.ctx.api::<HorizontalPodAutoscaler>().get(&autoscaler.key()).await?;
         let is_same = live.is_some_and(|live| live.uid() == autoscaler.uid() && live.spec == autoscaler.spec);
         if is_same { Ok(()) } else { Err(live::changed(autoscaler)) }
@@ -342,8 +343,11 @@ impl Controller {
     async fn write_status(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
-        status: HorizontalPodAutoscalerStatus,
+        mut status: HorizontalPodAutoscalerStatus,
     ) -> Result<(), Error> {
+        if Gate::HPAGeneration.is_enabled() {
+            status.observed_generation = autoscaler.metadata.generation;
+        }
         if autoscaler.status.as_ref() == Some(&status) {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{self, EnvVar, EnvVarSource, ObjectFieldSelector
 
 use super::indexes::Indexes;
 use crate::pods::{self, Pod};
+use crate::unknown_fields;
 
 /// The finalizer that keeps a finished pod until it has been counted.
 pub(super) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -126,6 +127,7 @@ impl<'a> Observed<'a> {
     pub(super) fn new_pod(&self, slot: PodSlot) -> v1::Pod {
         let mut pod =
             pods::from_template(&self.spec.template, self.job.controller_reference(), self.job.namespace());
+        unknown_fields::inherit(&mut pod, "/spec", self.job, unknown_fields::POD_SPEC);
         let finalizers = pod.metadata.finalizers.get_or_insert_default();
         if !finalizers.iter().any(|finalizer| finalizer == TRACKING_FINALIZER) {
             finalizers.push(TRACKING_FINALIZER.to_owned());

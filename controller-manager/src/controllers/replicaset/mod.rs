@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
 use crate::steps::{Steps, SyncError};
-use crate::{batch, controller_ref, live, pod_control, pods, selection};
+use crate::{batch, controller_ref, live, pod_control, pods, selection, unknown_fields};
 
 /// A sync mostly waits for the API server, which commits concurrent writes together.
 const WORKERS: usize = 16;
@@ -219,7 +219,8 @@ impl<O: PodReplicator> Controller<O> {
 
     async fn create(&self, owner: &O, count: usize) -> Option<Error> {
         let Ok(desired) = owner.desired() else { return None };
-        let pod = pods::from_template(desired.template, owner.controller_reference(), owner.namespace());
+        let mut pod = pods::from_template(desired.template, owner.controller_reference(), owner.namespace());
+        unknown_fields::inherit(&mut pod, "/spec", owner, unknown_fields::POD_SPEC);
         batch::slow_start(count, &pod, |_| pod_control::create_for(&self.ctx, owner, &pod)).await.1
     }
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReferen
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::pods::Pod;
-use crate::{annotations, pods};
+use crate::{annotations, pods, unknown_fields};
 
 /// The finalizer that the scheduler adds with an allocation.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -63,7 +63,9 @@ pub(super) fn generate(
         }]),
         ..Default::default()
     };
-    ResourceClaim { metadata, spec: template.spec.spec.clone(), status: None }
+    let mut claim = ResourceClaim { metadata, spec: template.spec.spec.clone(), status: None };
+    unknown_fields::inherit(&mut claim, "/spec", template, "/spec/spec");
+    claim
 }
 
 pub(super) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use crate::pods::{self, Pod};
+use crate::unknown_fields;
 
 pub(super) const REVISION_LABEL: &str = "controller-revision-hash";
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -98,6 +99,10 @@ pub(super) fn claim(set: &StatefulSet, template: &PersistentVolumeClaim, key: Ke
     (claim.metadata.namespace, claim.metadata.name) = (Some(key.namespace), Some(key.name));
     let labels = set.spec.iter().filter_map(|spec| spec.selector.match_labels.clone()).flatten();
     claim.metadata.labels.get_or_insert_default().extend(labels);
+
+    let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let index = templates.position(|other| std::ptr::eq(other, template)).unwrap_or_default();
+    unknown_fields::inherit(&mut claim, "/spec", set, &format!("/spec/volumeClaimTemplates/{index}/spec"));
     claim
 }
 

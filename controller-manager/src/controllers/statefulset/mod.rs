@@ -11,6 +11,7 @@ mod retention;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use api::Gate;
 use api::selector::Labels;
 use client::{Change, Error, EventType, Next, Object, reference};
 use jiff::Timestamp;
@@ -74,7 +75,9 @@ async fn sync(ctx: Arc<Context>, set: Arc<StatefulSet>) -> Result<Next, SyncErro
     let current = history.old.iter().find(|revision| Some(revision.name()) == named);
     let current = current.map_or(&update, |revision| revision);
 
-    let observed = Observed { set: &set, current, update: &update, pods, now: Timestamp::now() };
+    let has_max_unavailable = Gate::MaxUnavailableStatefulSet.is_enabled();
+    let observed =
+        Observed { set: &set, current, update: &update, pods, has_max_unavailable, now: Timestamp::now() };
     let result = step(&ctx, &observed, &selector).await;
     // A terminating set's claims may just have been orphaned; owning them again would have them collected.
     if !set.is_terminating() {

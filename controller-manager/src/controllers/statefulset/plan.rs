@@ -8,11 +8,12 @@ use std::sync::Arc;
 use client::Object;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{self, PodTemplateSpec};
+use k8s_openapi::api::core::v1;
 
 use super::identity;
+use crate::int_or_percent::{Round, scaled_value};
 use crate::pods::Pod;
-use crate::{batch, history, pods};
+use crate::{batch, history, pods, unknown_fields};
 
 /// Pods and claims that one plan creates, but at least one pod. Their events bring the next sync.
 const MAX_CREATES: usize = 500;
@@ -39,6 +40,8 @@ pub(super) struct Observed<'a> {
     pub(super) update: &'a ControllerRevision,
     /// The set's pods by ordinal.
     pub(super) pods: BTreeMap<i32, Arc<Pod>>,
+    /// Whether the gate MaxUnavailableStatefulSet is on.
+    pub(super) has_max_unavailable: bool,
     pub(super) now: Timestamp,
 }
 
@@ -91,6 +94,13 @@ impl Observed<'_> {
         strategy.rolling_update.as_ref().map(|rolling| rolling.partition.unwrap_or(0))
     }
 
+    /// At least 1, also for a set that was stored before the field had its default.
+    fn max_unavailable(&self) -> usize {
+        let strategy = self.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+        let limit = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
+        usize::try_from(scaled_value(limit, self.replicas(), Round::Down)).unwrap_or(0).max(1)
+    }
+
     /// How many pods one plan may create.
     fn max_creates(&self) -> usize {
         let claims =
@@ -106,8 +116,12 @@ impl Observed<'_> {
         };
         let revision = if is_old { self.current } else { self.update };
         let present = || self.set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
-        let template: PodTemplateSpec = history::template(revision).unwrap_or_else(present);
-        identity::pod(self.set, &template, revision.name(), ordinal)
+        let template = history::template(revision);
+        let whole_spec = template.as_ref().and_then(|template| history::whole_pod_spec(revision, template));
+
+        let mut pod = identity::pod(self.set, &template.unwrap_or_else(present), revision.name(), ordinal);
+        unknown_fields::attach(&mut pod, "/spec", whole_spec);
+        pod
     }
 }
 
@@ -122,7 +136,10 @@ pub(super) fn plan(observed: &Observed<'_>) -> Vec<Action> {
         && observed.is_rolling_update()
         && history::is_stored(observed.update)
     {
-        rolling_update(observed, &mut actions);
+        match observed.has_max_unavailable {
+            true => update_within_budget(observed, &mut actions),
+            false => update_one_by_one(observed, &mut actions),
+        }
     }
     actions
 }
@@ -190,9 +207,29 @@ fn delete_condemned(observed: &Observed<'_>, actions: &mut Vec<Action>) -> Optio
     Some(())
 }
 
+/// Replaces outdated pods from the highest number down to the partition: at once those that are down anyway, and others
+/// while fewer than `maxUnavailable` of all pods are down. Upstream: `updateStatefulSetAfterInvariantEstablished`.
+fn update_within_budget(observed: &Observed<'_>, actions: &mut Vec<Action>) {
+    let range = observed.range();
+    let partition_start = range.start.saturating_add(observed.partition().unwrap_or(0));
+    let active =
+        || observed.pods.iter().filter(|(ordinal, pod)| range.contains(ordinal) && pods::is_active(pod));
+    let available = active().filter(|(_, pod)| observed.is_available(pod)).count();
+    let mut budget = observed.max_unavailable().saturating_sub(range.len().saturating_sub(available));
+
+    for (ordinal, pod) in active().rev() {
+        let cost = usize::from(observed.is_available(pod));
+        if *ordinal >= partition_start && identity::revision(pod) != observed.update.name() && cost <= budget
+        {
+            budget -= cost;
+            actions.push(Action::Delete(pod.clone()));
+        }
+    }
+}
+
 /// One pod at a time, from the highest number down to the partition. While one of these is missing or unavailable, no
 /// available one is taken; an outdated pod that is down anyway is replaced, so that a rollback repairs it.
-fn rolling_update(observed: &Observed<'_>, actions: &mut Vec<Action>) {
+fn update_one_by_one(observed: &Observed<'_>, actions: &mut Vec<Action>) {
     let partition_start = observed.start().saturating_add(observed.partition().unwrap_or(0));
     let active = |ordinal: i32| observed.pods.get(&ordinal).filter(|pod| pods::is_active(pod));
     let outdated =
@@ -218,8 +255,7 @@ pub(super) fn status(observed: &Observed<'_>, collisions: i32) -> StatefulSetSta
         (count(&|_| true), count(&|pod| pods::phase(pod) == "Running" && pods::is_ready(pod)));
     let updated = of(observed.update);
     let desired = observed.replicas();
-    let is_complete =
-        observed.is_rolling_update() && updated == desired && ready == desired && replicas == desired;
+    let is_complete = updated == desired && ready == desired && replicas == desired;
     let current = if is_complete { observed.update } else { observed.current };
     let nonzero = |count: i32| (count > 0).then_some(count);
     StatefulSetStatus {
@@ -244,6 +280,7 @@ mod tests {
     struct Fixture {
         set: StatefulSet,
         pods: BTreeMap<i32, Arc<Pod>>,
+        has_max_unavailable: bool,
     }
 
     impl Fixture {
@@ -252,7 +289,7 @@ mod tests {
             whole.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
             let set = serde_json::from_value(json!({"metadata": {"name": "s", "uid": "s"}, "spec": whole}))
                 .unwrap();
-            Self { set, pods: BTreeMap::new() }
+            Self { set, pods: BTreeMap::new(), has_max_unavailable: false }
         }
 
         /// One round: plans, carries out, and makes every pod but `broken` ready.
@@ -270,6 +307,7 @@ mod tests {
                 current: &current,
                 update: &update,
                 pods,
+                has_max_unavailable: self.has_max_unavailable,
                 now: Timestamp::UNIX_EPOCH,
             };
             let mut steps = Vec::new();
@@ -358,6 +396,67 @@ mod tests {
         assert_eq!(fixture.rounds("old", ""), ["-1", "+1:old", "-2", "+2:old"]);
     }
 
+    fn with_max_unavailable(policy: &str, rolling: Value) -> Fixture {
+        let spec = json!({"replicas": 5, "podManagementPolicy": policy, "updateStrategy": {"rollingUpdate": rolling}});
+        Fixture { has_max_unavailable: true, ..Fixture::new(spec) }
+    }
+
+    #[test]
+    fn max_unavailable_pods_are_replaced_together() {
+        for (policy, rolling, expected) in [
+            ("Parallel", json!({"maxUnavailable": 2, "partition": 2}), "-4 -3, +3:new +4:new, -2, +2:new"),
+            (
+                "Parallel",
+                json!({"maxUnavailable": "59%", "partition": 2}),
+                "-4 -3, +3:new +4:new, -2, +2:new",
+            ),
+            ("Parallel", json!({"maxUnavailable": "1%", "partition": 3}), "-4, +4:new, -3, +3:new"),
+            ("Parallel", json!({"partition": 3}), "-4, +4:new, -3, +3:new"),
+            (
+                "OrderedReady",
+                json!({"maxUnavailable": 2, "partition": 2}),
+                "-4 -3, +3:new, +4:new, -2, +2:new",
+            ),
+        ] {
+            let mut fixture = with_max_unavailable(policy, rolling.clone());
+            fixture.rounds("old", "");
+            assert_eq!(fixture.rounds("new", "").join(", "), expected, "{policy} {rolling}");
+        }
+    }
+
+    #[test]
+    fn an_unavailable_pod_uses_up_the_budget_but_is_replaced_if_outdated() {
+        let mut fixture = with_max_unavailable("Parallel", json!({}));
+        fixture.rounds("old", "s-1");
+        assert_eq!(fixture.rounds("new", "s-1"), ["-1", "+1:new"]);
+
+        let mut fixture = with_max_unavailable("Parallel", json!({"maxUnavailable": 2}));
+        fixture.rounds("old", "s-1");
+        assert_eq!(fixture.round("new", ""), "-4 -1");
+    }
+
+    #[test]
+    fn on_delete_advances_the_current_revision_once_all_pods_are_replaced() {
+        let [current, update] =
+            ["old", "new"].map(|name| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap());
+        let mut fixture = Fixture::new(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
+        fixture.rounds("old", "");
+
+        for (ordinal, expected) in [(0, "old"), (1, "new")] {
+            fixture.pods.remove(&ordinal);
+            fixture.rounds("new", "");
+            let observed = Observed {
+                set: &fixture.set,
+                current: &current,
+                update: &update,
+                pods: fixture.pods.clone(),
+                has_max_unavailable: false,
+                now: Timestamp::UNIX_EPOCH,
+            };
+            assert_eq!(status(&observed, 0).current_revision.as_deref(), Some(expected));
+        }
+    }
+
     #[test]
     fn the_update_becomes_the_current_revision_when_all_its_pods_are_ready() {
         let [current, update] =
@@ -367,7 +466,10 @@ mod tests {
             fixture.rounds("old", "");
             fixture.rounds("new", broken);
             let (set, pods, now) = (&fixture.set, fixture.pods, Timestamp::UNIX_EPOCH);
-            let it = status(&Observed { set, current: &current, update: &update, pods, now }, 0);
+            let it = status(
+                &Observed { set, current: &current, update: &update, pods, has_max_unavailable: false, now },
+                0,
+            );
             let found =
                 json!([it.current_revision, it.current_replicas, it.updated_replicas, it.ready_replicas]);
             assert_eq!(found, expected);
@@ -381,7 +483,17 @@ mod tests {
         let set = &Fixture::new(json!({})).set;
         let current = &ControllerRevision::default();
 
-        let status = status(&Observed { set, current, update: current, pods, now: Timestamp::UNIX_EPOCH }, 0);
+        let status = status(
+            &Observed {
+                set,
+                current,
+                update: current,
+                pods,
+                has_max_unavailable: false,
+                now: Timestamp::UNIX_EPOCH,
+            },
+            0,
+        );
         assert_eq!((status.ready_replicas, status.available_replicas), (None, Some(0)));
     }
 
@@ -408,6 +520,7 @@ mod tests {
                         current: revision,
                         update: revision,
                         pods,
+                        has_max_unavailable: false,
                         now: Timestamp::now(),
                     };
                     status(&observed, 0) == recorded

@@ -6,10 +6,12 @@ mod extreme;
 mod load_balancer;
 mod provider;
 mod rejections;
+mod release_1_37;
 mod server;
 mod stale_caches;
 mod storage;
 mod templates;
+mod unknown_fields;
 mod unserved_apis;
 
 use serde_json::{Value, json};

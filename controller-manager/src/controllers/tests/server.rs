@@ -124,6 +124,11 @@ pub(super) async fn requests(controller: &str, objects: &[Value]) -> String {
     run(Server { logs_reads: true, ..Server::default() }, None, controller, &[], 60, objects, objects).await
 }
 
+/// Runs a controller for a second as [`writes`] does, and also logs the body of each creation.
+pub(super) async fn writes_with_bodies(controller: &str, objects: &[Value]) -> String {
+    run(Server { logs_bodies: true, ..Server::default() }, None, controller, &[], 1, objects, objects).await
+}
+
 /// Runs a controller as [`writes`] does, but the response to its first creation of a pod is lost.
 pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value], live: &[Value]) -> String {
     let server = Server { loses_response: Mutex::new(true), ..Server::default() };
@@ -188,6 +193,7 @@ struct Server {
     /// Whether the next creation of a pod gets no response.
     loses_response: Mutex<bool>,
     logs_reads: bool,
+    logs_bodies: bool,
     objects: Mutex<Vec<Value>>,
     writes: Mutex<Vec<String>>,
 }
@@ -241,6 +247,8 @@ impl Server {
                 let event =
                     (target.resource == "events").then(|| serde_json::from_slice::<Value>(&body).unwrap());
                 let about = event.map(|it| format!(" {} {}", it["reason"], it["involvedObject"]["name"]));
+                let about =
+                    about.or(self.logs_bodies.then(|| format!(" {}", String::from_utf8_lossy(&body))));
                 self.writes.lock().push(format!("CREATE {}{}", target.resource, about.unwrap_or_default()));
                 if target.resource == "pods" && std::mem::take(&mut *self.loses_response.lock()) {
                     return Err(Error::Unreachable(String::new()));

@@ -10,6 +10,7 @@ pub(super) mod local;
 mod plan;
 mod protection;
 mod reclaim;
+mod unused;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
+use api::Gate;
 use api::quota::attributes_classes;
-use client::{Cached, Change, Client, Error, Index, Key, ListOptions, Next, Object};
+use client::{Change, Client, Error, Index, Key, ListOptions, Next, Object};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
@@ -13,6 +14,7 @@ use super::RESYNC_PERIOD;
 use crate::context::Context;
 use crate::controllers::queue_of;
 use crate::live;
+use crate::object_meta::CachedObject;
 use crate::pods::{self, Pod};
 use crate::setup::Setup;
 
@@ -31,7 +33,7 @@ fn plan<K: Object>(object: &K, finalizer: &str, is_used: bool) -> Option<bool> {
 }
 
 /// Whether a live object of the namespace, or of any (`""`), matches.
-async fn any_live<K: Cached>(
+async fn any_live<K: CachedObject>(
     client: &Client,
     namespace: &str,
     matches: impl Fn(&K) -> bool + Sync,
@@ -63,7 +65,10 @@ pub(in crate::controllers) fn register_claim_protection(setup: &mut Setup) {
         }
     });
     let name = "persistentvolumeclaim-protection-controller";
-    let ctx = setup.context(name);
+    let ctx = Arc::new(setup.context(name));
+    if Gate::PersistentVolumeClaimUnusedSinceTime.is_enabled() {
+        super::unused::register(setup, ctx.clone());
+    }
     setup.workers(name, 2, &queue).sync_objects(ctx, sync_claim);
 }
 

@@ -109,7 +109,7 @@ pub(super) struct Storage {
 impl Storage {
     pub(super) fn desired(&self, node: &str, pods: &[Arc<Pod>]) -> Desired {
         let mut desired = Desired::default();
-        for pod in pods.iter().filter(|pod| pods::node_name(pod) == node && !is_terminated(pod)) {
+        for pod in pods.iter().filter(|pod| pods::node_name(pod) == node && !pods::is_terminated(pod)) {
             let named: BTreeSet<_> =
                 pod.volumes.iter().filter_map(|volume| volume.claim.as_deref()).collect();
             let claims = BTreeSet::from_iter(pods::volume_claims(pod))
@@ -147,16 +147,4 @@ impl Storage {
 /// A pod has no right to a claim that merely has the name of its ephemeral volume.
 fn may_use(pod: &Pod, named: &BTreeSet<&str>, claim: &PersistentVolumeClaim) -> bool {
     named.contains(claim.name()) || claim.controller().is_some_and(|owner| owner.uid == pod.uid())
-}
-
-/// Whether no container of the pod runs or will run.
-pub(super) fn is_terminated(pod: &Pod) -> bool {
-    let status = &pod.status;
-    let lists =
-        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
-    let mut states = lists.into_iter().flatten().flatten().map(|status| status.state.as_ref());
-    pods::is_finished(pod)
-        || pod.is_terminating()
-            && states
-                .all(|state| state.is_some_and(|state| state.terminated.is_some() || state.waiting.is_some()))
 }

@@ -23,7 +23,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::desired::{Attachments, Storage, Volume, is_terminated};
+use self::desired::{Attachments, Storage, Volume};
 use self::plan::{Observed, Plan, UNMOUNT_TIMEOUT};
 use super::{claim_of, volume_of};
 use crate::caches::{self, Caches};
@@ -60,7 +60,7 @@ pub(in crate::controllers) fn register(setup: &mut Setup) {
 fn watch_nodes(setup: &mut Setup, queue: &WorkQueue<String>) {
     setup.watch(queue, move |change: &Change<Pod>, queue, _| {
         let [old, new] = [&change.old, &change.new].map(|pod| {
-            let pod = pod.as_deref().filter(|pod| !pod.volumes.is_empty() && !is_terminated(pod));
+            let pod = pod.as_deref().filter(|pod| !pod.volumes.is_empty() && !pods::is_terminated(pod));
             pod.map(pods::node_name).filter(|node| !node.is_empty())
         });
         if let Some(node) = new.or(old).filter(|_| old != new) {

@@ -1,7 +1,10 @@
 //! Deletes pods whose devices have a NoExecute taint that their claim does not tolerate, or no longer (KEP-5055).
 //! Upstream: `devicetainteviction.Controller` (`handlePod`).
 //!
-//! Reads ResourceClaims, the ResourceSlices of their devices, and the pods that they are reserved for.
+//! Reads ResourceClaims, the ResourceSlices of their devices, DeviceTaintRules, and the pods that the claims are
+//! reserved for.
+
+mod rules;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,7 +18,9 @@ use k8s_openapi::api::resource::v1::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::rules::{Eviction, Rules};
 use super::resource_claims::plan::reserving_pods;
+use crate::caches::Caches;
 use crate::context::Context;
 use crate::pods::Pod;
 use crate::setup::Setup;
@@ -55,7 +60,21 @@ fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
             || value(&toleration.value) == value(&taint.value))
 }
 
-/// When the claim's pods must be evicted. A taint without `timeAdded` counts from `first_seen`.
+/// Until when an allocated device tolerates a taint; `None` for ever. A taint without `timeAdded` counts from
+/// `first_seen`.
+fn toleration_end(
+    result: &DeviceRequestAllocationResult,
+    taint: &DeviceTaint,
+    first_seen: Timestamp,
+) -> Option<Timestamp> {
+    let matching = result.tolerations.iter().flatten().filter(|toleration| tolerates(toleration, taint));
+    // `None` sorts first: one toleration without a limit outweighs the others.
+    let seconds = matching.map(|it| it.toleration_seconds).min().unwrap_or(Some(0))?;
+    let since = taint.time_added.as_ref().map_or(first_seen, |time| time.0);
+    Some(since.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX))
+}
+
+/// When the claim's pods must be evicted for a taint in a slice.
 fn deadline(
     claim: &ResourceClaim,
     slices: &[Arc<ResourceSlice>],
@@ -67,18 +86,17 @@ fn deadline(
         let newest = pool().map(|slice| slice.spec.pool.generation).max();
         let current = pool().filter(|slice| Some(slice.spec.pool.generation) == newest);
         let devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
-        for taint in devices.filter(|device| device.name == result.device).flat_map(evicting) {
-            let matching =
-                result.tolerations.iter().flatten().filter(|toleration| tolerates(toleration, taint));
-            // `None` sorts first: one toleration without a limit outweighs the others.
-            let Some(seconds) = matching.map(|it| it.toleration_seconds).min().unwrap_or(Some(0)) else {
-                continue;
-            };
-            let since = taint.time_added.as_ref().map_or(first_seen, |time| time.0);
-            ends.push(since.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX));
-        }
+        let taints = devices.filter(|device| device.name == result.device).flat_map(evicting);
+        ends.extend(taints.filter_map(|taint| toleration_end(result, taint, first_seen)));
     }
     ends.into_iter().min()
+}
+
+/// The pods that run with the claim's devices, or are about to.
+fn users(caches: &Caches, claim: &ResourceClaim) -> Vec<Arc<Pod>> {
+    let pods =
+        reserving_pods(claim).filter_map(|(key, uid)| caches.pods.get(&key).filter(|pod| pod.uid() == uid));
+    pods.filter(|pod| pods::is_active(pod) && !pods::node_name(pod).is_empty()).collect()
 }
 
 pub(super) fn register(setup: &mut Setup) {
@@ -106,8 +124,10 @@ pub(super) fn register(setup: &mut Setup) {
                 .for_each(|claim| queue.add(claim.key()));
         }
     });
+    let ctx = Arc::new(setup.context(NAME));
     let controller = Controller {
-        ctx: setup.context(NAME),
+        rules: Rules::register(setup, ctx.clone(), &queue),
+        ctx,
         first_seen: Mutex::default(),
         recent_lists: Default::default(),
     };
@@ -119,7 +139,8 @@ pub(super) fn register(setup: &mut Setup) {
 }
 
 struct Controller {
-    ctx: Context,
+    ctx: Arc<Context>,
+    rules: Arc<Rules>,
     /// Since when a claim has had a deadline.
     first_seen: Mutex<HashMap<Key, Timestamp>>,
     /// By driver.
@@ -142,33 +163,59 @@ impl Controller {
             pools.iter().flat_map(|pool| self.ctx.caches.resource_slices_by_pool.get(pool)).collect();
         let now = Timestamp::now();
         let first_seen = self.first_seen.lock().get(&key).copied().unwrap_or(now);
-        let Some(end) = deadline(&claim, &slices, first_seen) else {
+        let by_slices = deadline(&claim, &slices, first_seen);
+        let by_rules = self.rules.evictions(&claim, first_seen);
+        let Some(end) = by_rules.iter().map(|(_, end)| *end).chain(by_slices).min() else {
             if self.first_seen.lock().remove(&key).is_some() {
-                self.users(&claim).iter().for_each(|pod| self.event(pod, "Cancelling deletion"));
+                users(&self.ctx.caches, &claim).iter().for_each(|pod| self.event(pod, "Cancelling deletion"));
             }
             return Ok(Next::Wait);
         };
         self.first_seen.lock().insert(key.clone(), first_seen);
+        self.rules.record(&by_rules, 0);
         if end > now {
             return Ok(Next::After(end.duration_since(now).unsigned_abs()));
         }
-        if self.users(&claim).is_empty() {
+        if users(&self.ctx.caches, &claim).is_empty() {
             return Ok(Next::Wait);
         }
         let Some(claim) = self.ctx.api::<ResourceClaim>().get(&key).await? else { return Ok(Next::Wait) };
-        if deadline(&claim, &self.live_slices(&claim).await?, first_seen).is_none_or(|end| end > now) {
+        if !self.is_due(&claim, by_slices, &by_rules, first_seen, now).await? {
             return Ok(Next::After(RECHECK_DELAY));
         }
 
         let mut steps = Steps::default();
-        for pod in self.users(&claim) {
+        for pod in users(&self.ctx.caches, &claim) {
             let (reason, message) =
                 ("DeletionByDeviceTaintManager", "Device Taint manager: deleting due to NoExecute taint");
             if steps.record(pod_control::evict(&self.ctx, &pod, reason, message).await)?.is_some() {
                 self.event(&pod, "Marking for deletion");
+                self.rules.record(&by_rules, 1);
             }
         }
         steps.finish().map(|()| Next::Wait)
+    }
+
+    /// Whether the API server confirms one of the cached deadlines that have passed.
+    async fn is_due(
+        &self,
+        claim: &ResourceClaim,
+        by_slices: Option<Timestamp>,
+        by_rules: &[Eviction],
+        first_seen: Timestamp,
+        now: Timestamp,
+    ) -> Result<bool, Error> {
+        let has_passed = |end: Option<Timestamp>| end.is_some_and(|end| end <= now);
+        if has_passed(by_slices) && has_passed(deadline(claim, &self.live_slices(claim).await?, first_seen)) {
+            return Ok(true);
+        }
+
+        for (rule, end) in by_rules {
+            if *end <= now && has_passed(self.rules.live_deadline(&rule.key(), claim, first_seen).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn live_slices(&self, claim: &ResourceClaim) -> Result<Vec<Arc<ResourceSlice>>, Error> {
@@ -189,13 +236,6 @@ impl Controller {
             lists.insert(driver.to_owned(), SliceList { received: Instant::now(), slices: listed });
         }
         Ok(slices)
-    }
-
-    /// The pods that run with the claim's devices, or are about to.
-    fn users(&self, claim: &ResourceClaim) -> Vec<Arc<Pod>> {
-        let pods = reserving_pods(claim)
-            .filter_map(|(key, uid)| self.ctx.caches.pods.get(&key).filter(|pod| pod.uid() == uid));
-        pods.filter(|pod| pods::is_active(pod) && !pods::node_name(pod).is_empty()).collect()
     }
 
     fn event(&self, pod: &Pod, message: &str) {
