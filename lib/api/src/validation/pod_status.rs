@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use release::Release;
 use serde_json::Value;
 
 use super::compare::index_by;
@@ -223,8 +224,9 @@ fn validate_user(user: &FieldCursor, spec: &Value, errs: &mut ErrorList) {
         user.forbidden_if_set(errs, "cannot be set for a windows pod");
         return;
     }
-    // An image may name any user that the kernel has.
-    user.field("uid").within(0, u32::MAX.into(), errs);
+    // From 1.37, an image may name any user that the kernel has.
+    let max_uid = if Release::V1_37.is_reached() { u32::MAX.into() } else { MAX_ID };
+    user.field("uid").within(0, max_uid, errs);
     user.field("gid").within(0, MAX_ID, errs);
     user.field("supplementalGroups").items().for_each(|group| group.within(0, MAX_ID, errs));
 }
