@@ -27,6 +27,7 @@ mod permissions;
 mod proxying;
 mod recorded_api;
 mod recovery;
+mod releases;
 mod resuming;
 mod rotation;
 mod scheduler;
