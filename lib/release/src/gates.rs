@@ -37,14 +37,10 @@ gates! {
         ExcludeAdmissionWebhookVirtualResources,
         /// Autoscalers have a generation, which their conditions report.
         HPAGeneration,
-        /// Memory that is set aside for huge pages does not count as available.
-        HugepageAwareEviction,
         /// Admission webhooks and policies can be loaded from files.
         ManifestBasedAdmissionControlConfig,
         /// A StatefulSet can update several pods at a time.
         MaxUnavailableStatefulSet,
-        /// A node's Lease is read from the API server before the node is called unreachable.
-        NodeControllerLeaseCircuitBreaker,
         /// A claim's condition `Unused` says since when no pod has used it.
         PersistentVolumeClaimUnusedSinceTime,
         /// PodCertificateRequests are served, and pods can mount their certificates.

@@ -12,6 +12,7 @@ mod lifecycle;
 mod monitoring;
 mod network;
 mod pod_fields;
+mod releases;
 mod scheduling;
 mod storage;
 mod traffic;
