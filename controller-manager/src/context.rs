@@ -7,10 +7,10 @@ use client::{Client, DeleteRequest, Error, EventType, Object, PatchKind, Recorde
 use serde_json::{Value, json};
 
 use crate::caches::{Caches, Shared};
+use crate::calls::Api;
 use crate::live;
 use crate::object_meta::CachedObject;
 use crate::unconfirmed::UnconfirmedCreations;
-use crate::unknown_fields::Api;
 
 pub(crate) struct Context {
     /// Acts as the controller.

@@ -11,6 +11,7 @@
 mod annotations;
 mod batch;
 mod caches;
+mod calls;
 mod conditions;
 mod context;
 mod controller_ref;

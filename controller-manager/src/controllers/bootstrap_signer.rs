@@ -12,9 +12,9 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use process::jwt::{Algorithm, SigningKey};
 
 use super::token_cleaner::{TYPE, is_expired};
+use crate::calls::Api;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
-use crate::unknown_fields::Api;
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";

@@ -12,8 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tracing::warn;
 
 use crate::caches::Informers;
+use crate::calls::Api;
 use crate::setup::Setup;
-use crate::unknown_fields::Api;
 
 const WORKERS: usize = 2;
 

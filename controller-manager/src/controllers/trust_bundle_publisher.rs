@@ -10,11 +10,11 @@ use process::Reloading;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
+use crate::calls::Api;
 use crate::kinds::ClusterTrustBundle;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
 use crate::steps::Steps;
-use crate::unknown_fields::Api;
 
 const NAME: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";

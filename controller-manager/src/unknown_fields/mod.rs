@@ -2,10 +2,9 @@
 //! a template to its objects.
 //!
 //! An object that has such a field keeps the JSON that it was decoded from in `metadata.selfLink`, which API servers no
-//! longer use. The JSON thus follows every copy of the metadata, and other objects need no memory for it. Only [`Api`]
+//! longer use. The JSON thus follows every copy of the metadata, and other objects need no memory for it. Only [`Api`](crate::calls::Api)
 //! and [`encode`] may write a decoded object.
 
-mod calls;
 mod fingerprint;
 #[cfg(test)]
 mod tests;
@@ -17,7 +16,6 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub(crate) use self::calls::Api;
 use self::fingerprint::fingerprint;
 
 /// Where a workload has its pods' spec.

@@ -25,10 +25,10 @@ use tokio::time::Instant;
 use self::crd::Crd;
 use self::pass::Pass;
 use self::status::State;
+use crate::calls::Api;
 use crate::kinds::StorageVersionMigration;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
-use crate::unknown_fields::Api;
 
 const NAME: &str = "storage-version-migrator-controller";
 const WORKERS: usize = 2;

@@ -5,9 +5,9 @@ use std::ops::Deref;
 use client::{Client, Error, Key, Object, PatchKind, Target, WriteOptions};
 use serde_json::Value;
 
-use super::encode;
 use crate::live;
 use crate::object_meta::CachedObject;
+use crate::unknown_fields::encode;
 
 /// A [`client::Api`] whose objects keep their unknown fields, and have no `managedFields`.
 pub(crate) struct Api<K> {
