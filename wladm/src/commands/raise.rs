@@ -31,11 +31,6 @@ pub(super) async fn commit(host: &mut Host, release: Release, progress: &mut Pro
     host.cluster = ClusterRecord::update(&host.connect().await?, change).await?;
     host.save_cluster()?;
 
-    progress.note(&summary(&host.cluster));
+    progress.note(&format!("The cluster's Kubernetes version is now {release}. {}", host.cluster.way_back()));
     Ok(())
-}
-
-/// What the user must know after a raise.
-pub(super) fn summary(cluster: &ClusterRecord) -> String {
-    format!("The cluster's Kubernetes version is now {}. {}", cluster.config.release(), cluster.way_back())
 }

@@ -28,7 +28,6 @@ use crate::orders::action::{Action, Running};
 use crate::orders::staging::Source;
 use crate::orders::transfer;
 use crate::progress::Timeout;
-use crate::suggestion::suggest;
 
 /// The configuration from before a rollout that stopped at a worker.
 const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
@@ -135,7 +134,6 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, time
             return coordinator.close(&summary, "configured").await;
         }
     }
-    let is_raise = to.release() > stored.release();
     let mut journal = Journal::resume_or_begin(Journal::find(&coordinator.host)?, stored, to);
     journal.save(&coordinator.host)?;
 
@@ -143,9 +141,6 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<ClusterConfig>, time
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
     if let Some(record) = raised_record(&coordinator.host, &journal).await {
         journal.from.set_release(record.config.release());
-        if is_raise {
-            suggest!("{}", super::raise::summary(&record));
-        }
     }
     // No host could test the new pod network on its own turn.
     let is_complete = summary.failure.is_none() && summary.skipped.is_empty() && args.skip.is_empty();
