@@ -9,12 +9,8 @@ use std::sync::Arc;
 use process::tls::{self, TlsError};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
 /// A server like `base` that asks clients for a certificate of the CAs in the PEM bundle `ca`, and accepts any.
 pub(super) fn request_client_certificate(
@@ -62,10 +58,7 @@ impl ClientCertVerifier for ProofOfPossession {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match ParsedCertificate::try_from(leaf) {
-            Ok(_) => self.0.verify_tls12_signature(message, leaf, signed),
-            Err(_) => verify_unsupported(message, leaf, signed),
-        }
+        tls::verify_tls12_possession(message, leaf, signed)
     }
 
     fn verify_tls13_signature(
@@ -74,10 +67,7 @@ impl ClientCertVerifier for ProofOfPossession {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match ParsedCertificate::try_from(leaf) {
-            Ok(_) => self.0.verify_tls13_signature(message, leaf, signed),
-            Err(_) => verify_unsupported(message, leaf, signed),
-        }
+        tls::verify_tls13_possession(message, leaf, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -85,32 +75,10 @@ impl ClientCertVerifier for ProofOfPossession {
     }
 }
 
-/// Verifies the signature for a certificate that webpki does not read: one of X.509 version 1, or with an unknown
-/// critical extension.
-fn verify_unsupported(
-    message: &[u8],
-    leaf: &[u8],
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
-    let key = &certificate.public_key().subject_public_key.data;
-
-    let schemes = tls::provider().signature_verification_algorithms.mapping;
-    let is_signed = schemes
-        .iter()
-        .filter(|(scheme, _)| *scheme == signed.scheme)
-        .flat_map(|(_, algorithms)| *algorithms)
-        .any(|algorithm| algorithm.verify_signature(key, message, signed.signature()).is_ok());
-    if is_signed {
-        Ok(HandshakeSignatureValid::assertion())
-    } else {
-        Err(CertificateError::BadSignature.into())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, CustomExtension, KeyPair};
+    use rustls::server::ParsedCertificate;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use rustls::{ClientConfig, RootCertStore};
     use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -7,14 +7,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::table::{ClientAuth, ClientAuthMode, Defect, Identity, MAX_INTERMEDIATES, Routes, Trust};
 
@@ -108,8 +107,7 @@ fn hints<'a>(checks: impl Iterator<Item = &'a ClientAuth>) -> Vec<DistinguishedN
     names.into_iter().map(|name| name.to_vec().into()).collect()
 }
 
-/// Verifies that a client holds its certificate's key. It takes the key from the certificate itself, since webpki does
-/// not read X.509 version 1.
+/// Verifies that a client holds its certificate's key.
 #[derive(Debug)]
 struct Verifier {
     /// The check without which the handshake fails. Otherwise a request gets a response that says what is wrong.
@@ -156,15 +154,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        let key = certificate.public_key();
-
-        // In TLS 1.2, a scheme does not name the curve.
-        let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let is_signed = schemes.flat_map(|(_, algorithms)| *algorithms).any(|algorithm| {
-            algorithm.verify_signature(&key.subject_public_key.data, message, signed.signature()).is_ok()
-        });
-        is_signed.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
+        process::tls::verify_tls12_possession(message, leaf, signed)
     }
 
     fn verify_tls13_signature(
@@ -173,13 +163,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        verify_tls13_signature_with_raw_key(
-            message,
-            &certificate.public_key().raw.into(),
-            signed,
-            &self.algorithms,
-        )
+        process::tls::verify_tls13_possession(message, leaf, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

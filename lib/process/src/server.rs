@@ -241,6 +241,8 @@ where
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        // After a stall, all calls that timed out meanwhile arrive at once. h2 would take 20 of them for an attack.
+        .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_header_list_size(MAX_HEADER_LIST_BYTES)
         .max_send_buf_size(MAX_SEND_BUFFER_BYTES)
         .keep_alive_interval(Duration::from_secs(30))
@@ -401,6 +403,47 @@ mod tests {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         assert!(response.ends_with("here"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn calls_that_were_cancelled_during_a_stall_leave_the_connection_open() {
+        const HEADERS: u8 = 1;
+        const RST_STREAM: u8 = 3;
+        const SETTINGS: u8 = 4;
+        const GOAWAY: u8 = 7;
+        const LAST_STREAM: u32 = 401;
+        let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+            [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags][..], &stream.to_be_bytes(), payload]
+                .concat()
+        };
+        // GET http://x/, with END_STREAM and END_HEADERS.
+        let request = |stream| frame(HEADERS, 5, stream, b"\x82\x86\x84\x01\x01x");
+
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(SETTINGS, 0, 0, &[]));
+        for stream in (1..LAST_STREAM).step_by(2) {
+            sent.extend(request(stream));
+            sent.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
+        }
+        sent.extend(request(LAST_STREAM));
+        let (mut near, far) = tokio::io::duplex(1 << 16);
+        near.write_all(&sent).await.unwrap();
+
+        let peer = Peer { address: "127.0.0.1:1".parse().unwrap(), certificates: Arc::from([]) };
+        let router = Router::new().route("/", get(|| async { "here" }));
+        tokio::spawn(serve_connection(far, peer, router, false, Drain::new()));
+        loop {
+            let [length @ .., kind] = near.read_u32().await.unwrap().to_be_bytes();
+            let _flags = near.read_u8().await.unwrap();
+            let stream = near.read_u32().await.unwrap();
+            near.read_exact(&mut vec![0; usize::from(length[1]) << 8 | usize::from(length[2])])
+                .await
+                .unwrap();
+            assert_ne!(kind, GOAWAY);
+            if (kind, stream) == (HEADERS, LAST_STREAM) {
+                break;
+            }
+        }
     }
 
     #[tokio::test]

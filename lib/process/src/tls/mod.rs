@@ -3,6 +3,7 @@
 mod args;
 mod identity;
 mod key_exchange;
+mod possession;
 mod trusted;
 mod unsupported;
 mod unverified;
@@ -24,6 +25,7 @@ use yasna::models::ObjectIdentifier;
 pub use args::TlsArgs;
 pub use identity::certified_key;
 pub use key_exchange::{accept, finish_accept};
+pub use possession::{verify_tls12_possession, verify_tls13_possession};
 pub use trusted::trusting_client_config;
 use unsupported::Unsupported;
 pub use unverified::unverified_client_config;
