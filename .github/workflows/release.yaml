@@ -3,6 +3,8 @@ name: Release
 on:
   push:
     tags: ["**"]
+  # A rehearsal, which builds the packages and publishes nothing.
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -28,6 +30,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: deploy/install-packages binutils curl dpkg-dev mmdebstrap qemu-user rpm xz-utils
+      # Without this target, arm64 would be built with conda-forge's Rust, which is older than `rust-version`.
+      - run: rustup target add aarch64-unknown-linux-gnu
       - run: cargo xtask dist --pgo
       - uses: actions/upload-artifact@v4
         with:
@@ -38,6 +42,7 @@ jobs:
   # A job of its own, so that no build script runs with a token that can write.
   attach:
     needs: [test, packages]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       contents: write
