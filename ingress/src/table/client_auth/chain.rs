@@ -1,24 +1,24 @@
 //! Verifies a client's chain of certificates with the results that nginx gets from OpenSSL's `X509_verify_cert`.
 //!
-//! webpki has the last word on each path that it can read. It cannot be the only judge: it does not report the path
-//! through rustls, checks nothing of a root, and rejects the certificates of X.509 version 1 that `openssl x509 -req`
-//! writes.
+//! webpki cannot take its place. It rejects the certificates of X.509 version 1 that `openssl x509 -req` writes, and
+//! every client of a CA that is confined to subjects, email addresses or URIs.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate, X509Version};
+use rustls::pki_types::CertificateDer;
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA, OID_X509_EXT_CERT_TYPE};
+use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate, X509Error, X509Version};
 
-use super::Authority;
+use super::name::{self, Name};
+use super::{Authority, name_constraints};
 
-/// webpki's limit on the CAs between a certificate and its root.
+/// The most CAs between a certificate and its root.
 pub(crate) const MAX_INTERMEDIATES: usize = 6;
 /// The most signatures that are tried for one chain and authority.
 const MAX_SIGNATURES: usize = 16;
+/// Marks a certificate that has only some of its subject's rights (RFC 3820).
+const PROXY_CERT_INFO: &str = "1.3.6.1.5.5.7.1.14";
 
 /// The CAs whose clients are valid.
 #[derive(Clone, Debug, Default)]
@@ -38,11 +38,14 @@ pub(crate) enum Defect {
     SelfSigned,
     UnknownRoot,
     BadSignature,
+    UnsupportedAlgorithm,
     Expired,
     NotYetValid,
     WrongPurpose,
     InvalidCa,
     PathTooLong,
+    NameNotPermitted,
+    NameExcluded,
     WeakDigest,
     CriticalExtension,
     Revoked,
@@ -53,7 +56,7 @@ pub(crate) enum Defect {
 }
 
 impl Defect {
-    /// OpenSSL's text, which backends find in `ssl-client-verify`.
+    /// The text that backends find in `ssl-client-verify`, which is OpenSSL's where it has one.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::UnknownIssuer => "unable to verify the first certificate",
@@ -61,11 +64,14 @@ impl Defect {
             Self::SelfSigned => "self-signed certificate",
             Self::UnknownRoot => "self-signed certificate in certificate chain",
             Self::BadSignature => "certificate signature failure",
+            Self::UnsupportedAlgorithm => "unsupported signature algorithm",
             Self::Expired => "certificate has expired",
             Self::NotYetValid => "certificate is not yet valid",
             Self::WrongPurpose => "unsuitable certificate purpose",
             Self::InvalidCa => "invalid CA certificate",
             Self::PathTooLong => "path length constraint exceeded",
+            Self::NameNotPermitted => "permitted subtree violation",
+            Self::NameExcluded => "excluded subtree violation",
             Self::WeakDigest => "CA signature digest algorithm too weak",
             Self::CriticalExtension => "unhandled critical extension",
             Self::Revoked => "certificate revoked",
@@ -113,7 +119,7 @@ impl Trust {
         let top = &path[path.len() - 1];
         let has_crls = !authority.crls.is_empty();
         for (position, certificate) in path.iter().enumerate() {
-            check(certificate, position, position + 1 == path.len(), now)?;
+            check(certificate, &path[..position], position + 1 == path.len(), now)?;
         }
 
         if !self.is_anchor(authority, top) {
@@ -125,9 +131,7 @@ impl Trust {
                 (_, true) => Defect::UnknownRoot,
             });
         }
-        if !is_confirmed(&path, now) {
-            return Err(Defect::Rejected);
-        }
+        name_constraints::check(&path)?;
 
         let mut until =
             path.iter().map(|link| link.validity().not_after.timestamp()).fold(i64::MAX, i64::min);
@@ -153,7 +157,7 @@ impl Trust {
             && path.len() <= self.max_intermediates + 1
             && !self.is_anchor(authority, last)
         {
-            let name = last.issuer().as_raw();
+            let name = Name::of(last.issuer());
             let trusted = authority.cas.iter().filter(|ca| ca.subject == name).map(|ca| &*ca.der);
             let named = trusted.chain(sent.iter().map(|der| &**der)).filter_map(parse);
             let mut candidates = Vec::from_iter(named.filter(|candidate| {
@@ -166,10 +170,7 @@ impl Trust {
 
             // A renewed CA may stand beside its expired certificate.
             candidates.sort_by_key(|candidate| check_dates(candidate, now).is_err());
-            let has_signed = |issuer: &X509Certificate<'_>| {
-                attempts.next().is_some() && last.verify_signature(Some(issuer.public_key())).is_ok()
-            };
-            let issuer = candidates.into_iter().find(has_signed).ok_or(Defect::BadSignature)?;
+            let issuer = find_signer(last, candidates, &mut attempts)?;
             path.push(issuer);
         }
         Ok(path)
@@ -187,8 +188,25 @@ pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     rest.is_empty().then_some(certificate)
 }
 
-fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
-    certificate.subject().as_raw() == certificate.issuer().as_raw()
+pub(super) fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    Name::of(certificate.subject()) == Name::of(certificate.issuer())
+}
+
+/// The first candidate that signed the certificate. Each takes one of the `attempts`.
+fn find_signer<'a>(
+    certificate: &X509Certificate<'_>,
+    candidates: Vec<X509Certificate<'a>>,
+    attempts: &mut Range<usize>,
+) -> Result<X509Certificate<'a>, Defect> {
+    let mut defect = Defect::BadSignature;
+    for (candidate, _) in candidates.into_iter().zip(attempts) {
+        match certificate.verify_signature(Some(candidate.public_key())) {
+            Ok(()) => return Ok(candidate),
+            Err(X509Error::SignatureUnsupportedAlgorithm) => defect = Defect::UnsupportedAlgorithm,
+            Err(_) => {}
+        }
+    }
+    Err(defect)
 }
 
 /// Whether the name fits, and the key's identifier if both certificates give one.
@@ -201,7 +219,7 @@ fn may_have_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'
         ParsedExtension::AuthorityKeyIdentifier(authority) => Some(authority.key_identifier.as_ref()?.0),
         _ => None,
     });
-    issuer.subject().as_raw() == certificate.issuer().as_raw()
+    Name::of(issuer.subject()) == Name::of(certificate.issuer())
         && own.zip(named).is_none_or(|(own, named)| own == named)
 }
 
@@ -211,8 +229,13 @@ fn check_dates(certificate: &X509Certificate<'_>, now: i64) -> Result<(), Defect
     require(now <= validity.not_after.timestamp(), Defect::Expired)
 }
 
-/// Checks one certificate of a path. The client's own has the position 0.
-fn check(certificate: &X509Certificate<'_>, position: usize, is_top: bool, now: i64) -> Result<(), Defect> {
+/// Checks one certificate of a path. `below` are those that come before it, the client's own first.
+fn check(
+    certificate: &X509Certificate<'_>,
+    below: &[X509Certificate<'_>],
+    is_top: bool,
+    now: i64,
+) -> Result<(), Defect> {
     let constraints = certificate.basic_constraints().map_err(|_| Defect::Rejected)?;
     let usage = certificate.key_usage().map_err(|_| Defect::Rejected)?;
     let purposes = certificate.extended_key_usage().map_err(|_| Defect::Rejected)?;
@@ -220,6 +243,7 @@ fn check(certificate: &X509Certificate<'_>, position: usize, is_top: bool, now: 
         [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&certificate.signature_algorithm.algorithm);
     let mut critical = certificate.extensions().iter().filter(|extension| extension.critical);
 
+    require(is_well_formed(certificate), Defect::Rejected)?;
     check_dates(certificate, now)?;
     require(is_top || !is_sha1, Defect::WeakDigest)?;
     require(
@@ -228,49 +252,55 @@ fn check(certificate: &X509Certificate<'_>, position: usize, is_top: bool, now: 
     )?;
     require(purposes.is_none_or(|purposes| purposes.value.client_auth), Defect::WrongPurpose)?;
 
-    let Some(cas_below) = position.checked_sub(1) else {
+    let Some((_, cas_below)) = below.split_first() else {
         let may_sign =
             usage.is_none_or(|usage| usage.value.digital_signature() || usage.value.key_agreement());
-        return require(may_sign, Defect::WrongPurpose);
+        let is_proxy = certificate.iter_extensions().any(|own| own.oid.to_id_string() == PROXY_CERT_INFO);
+        return require(may_sign && !is_proxy && is_netscape_client(certificate), Defect::WrongPurpose);
     };
 
     // Version 1 has no extension with which a root could call itself a CA.
     let is_old_root = is_top && certificate.version() == X509Version::V1 && is_self_issued(certificate);
     let max_below = constraints.as_ref().and_then(|constraints| constraints.value.path_len_constraint);
+    let length = cas_below.iter().filter(|ca| !is_self_issued(ca)).count();
     require(constraints.map_or(is_old_root, |constraints| constraints.value.ca), Defect::InvalidCa)?;
     require(usage.is_none_or(|usage| usage.value.key_cert_sign()), Defect::InvalidCa)?;
-    require(max_below.is_none_or(|max| cas_below <= max as usize), Defect::PathTooLong)
+    require(max_below.is_none_or(|max| length <= max as usize), Defect::PathTooLong)
+}
+
+/// Whether a backend that parses the certificate reads in it what was verified.
+fn is_well_formed(certificate: &X509Certificate<'_>) -> bool {
+    certificate.signature_algorithm == certificate.tbs_certificate.signature
+        && certificate.extensions_map().is_ok()
+        && certificate.subject_alternative_name().is_ok()
+        && name::is_whole(certificate.subject())
+        && name::is_whole(certificate.issuer())
 }
 
 fn is_understood(extension: &ParsedExtension<'_>) -> bool {
-    matches!(
-        extension,
-        ParsedExtension::BasicConstraints(_)
-            | ParsedExtension::KeyUsage(_)
-            | ParsedExtension::ExtendedKeyUsage(_)
-            | ParsedExtension::SubjectAlternativeName(_)
-            | ParsedExtension::NameConstraints(_)
-            | ParsedExtension::CertificatePolicies(_)
-    )
-}
-
-/// Whether webpki accepts a trusted path. One that it cannot read must have no name constraints, which only it checks.
-fn is_confirmed(path: &[X509Certificate<'_>], now: i64) -> bool {
-    let [leaf, intermediates @ .., anchor] = path else { return true };
-    if leaf.version() == X509Version::V1 || leaf.is_ca() {
-        return path[1..].iter().all(|ca| matches!(ca.name_constraints(), Ok(None)));
+    match extension {
+        // Policies are not evaluated. They decide nothing unless a CA requires one (RFC 5280, section 6.1.5).
+        ParsedExtension::PolicyConstraints(constraints) => constraints.require_explicit_policy.is_none(),
+        ParsedExtension::CertificatePolicies(_)
+        | ParsedExtension::PolicyMappings(_)
+        | ParsedExtension::InhibitAnyPolicy(_)
+        | ParsedExtension::BasicConstraints(_)
+        | ParsedExtension::KeyUsage(_)
+        | ParsedExtension::ExtendedKeyUsage(_)
+        | ParsedExtension::NSCertType(_)
+        | ParsedExtension::SubjectAlternativeName(_)
+        | ParsedExtension::NameConstraints(_)
+        | ParsedExtension::CRLDistributionPoints(_) => true,
+        _ => false,
     }
-
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates([CertificateDer::from(anchor.as_raw())]);
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots.into(), process::tls::provider()).build();
-    let intermediates = Vec::from_iter(intermediates.iter().map(|ca| CertificateDer::from(ca.as_raw())));
-    let now = UnixTime::since_unix_epoch(Duration::from_secs(now.try_into().unwrap_or(0)));
-    verifier
-        .is_ok_and(|verifier| verifier.verify_client_cert(&leaf.as_raw().into(), &intermediates, now).is_ok())
 }
 
-fn require(holds: bool, defect: Defect) -> Result<(), Defect> {
+/// Whether `nsCertType`, by which older CAs mark their servers, is absent or allows a client.
+fn is_netscape_client(certificate: &X509Certificate<'_>) -> bool {
+    let mut types = certificate.iter_extensions().filter(|extension| extension.oid == OID_X509_EXT_CERT_TYPE);
+    types.all(|own| matches!(own.parsed_extension(), ParsedExtension::NSCertType(own) if own.ssl_client()))
+}
+
+pub(super) fn require(holds: bool, defect: Defect) -> Result<(), Defect> {
     if holds { Ok(()) } else { Err(defect) }
 }

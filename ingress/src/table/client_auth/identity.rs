@@ -5,13 +5,14 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::HeaderValue;
-use x509_parser::asn1_rs::{Any, Tag, ToDer};
+use x509_parser::asn1_rs::ToDer;
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
 
 use super::chain::parse;
+use super::name::decode;
 
 /// OpenSSL's short names of the attributes that subjects have.
-const ATTRIBUTES: [(&str, &str); 26] = [
+const ATTRIBUTES: [(&str, &str); 37] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),
     ("2.5.4.5", "serialNumber"),
@@ -24,19 +25,30 @@ const ATTRIBUTES: [(&str, &str); 26] = [
     ("2.5.4.12", "title"),
     ("2.5.4.13", "description"),
     ("2.5.4.15", "businessCategory"),
+    ("2.5.4.16", "postalAddress"),
     ("2.5.4.17", "postalCode"),
+    ("2.5.4.18", "postOfficeBox"),
+    ("2.5.4.20", "telephoneNumber"),
     ("2.5.4.41", "name"),
     ("2.5.4.42", "GN"),
     ("2.5.4.43", "initials"),
     ("2.5.4.44", "generationQualifier"),
+    ("2.5.4.45", "x500UniqueIdentifier"),
     ("2.5.4.46", "dnQualifier"),
+    ("2.5.4.51", "houseIdentifier"),
+    ("2.5.4.54", "dmdName"),
     ("2.5.4.65", "pseudonym"),
     ("2.5.4.72", "role"),
     ("2.5.4.97", "organizationIdentifier"),
     ("0.9.2342.19200300.100.1.1", "UID"),
+    ("0.9.2342.19200300.100.1.3", "mail"),
     ("0.9.2342.19200300.100.1.25", "DC"),
+    ("0.9.2342.19200300.100.1.44", "uid"),
     ("1.2.840.113549.1.9.1", "emailAddress"),
     ("1.2.840.113549.1.9.2", "unstructuredName"),
+    ("1.2.840.113549.1.9.8", "unstructuredAddress"),
+    ("1.3.6.1.4.1.311.60.2.1.1", "jurisdictionL"),
+    ("1.3.6.1.4.1.311.60.2.1.2", "jurisdictionST"),
     ("1.3.6.1.4.1.311.60.2.1.3", "jurisdictionC"),
 ];
 
@@ -84,23 +96,6 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let mut text = format!("{}=#", name.unwrap_or(&oid));
     attribute.attr_value().to_der_vec().ok()?.iter().for_each(|byte| _ = write!(text, "{byte:02X}"));
     Some(text)
-}
-
-/// The text of a value, if it is a well-formed string.
-fn decode(value: &Any<'_>) -> Option<String> {
-    let width = match value.tag() {
-        Tag::Utf8String => return String::from_utf8(value.data.to_vec()).ok(),
-        Tag::PrintableString | Tag::Ia5String | Tag::T61String | Tag::NumericString | Tag::VisibleString => 1,
-        Tag::BmpString => 2,
-        Tag::UniversalString => 4,
-        _ => return None,
-    };
-
-    let character = |bytes: &[u8]| {
-        let code = bytes.iter().fold(0, |code, byte| code << 8 | u32::from(*byte));
-        char::from_u32(code).filter(|_| bytes.len() == width)
-    };
-    value.data.chunks(width).map(character).collect()
 }
 
 fn escape(value: &str) -> String {

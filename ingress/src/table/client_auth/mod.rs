@@ -2,7 +2,10 @@
 
 mod authority;
 mod chain;
+mod crl;
 mod identity;
+mod name;
+mod name_constraints;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,7 @@
 //! Chains and names against a recording of nginx.
 
+mod generated;
+
 use super::*;
 
 const RECORDED: &str = include_str!("recorded.txt");
