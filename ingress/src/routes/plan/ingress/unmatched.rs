@@ -75,9 +75,10 @@ impl<'a> Ingresses<'a> {
         let named = hosts.iter().filter(|host| !host.is_empty());
         self.fallbacks.extend(named.map(|host| (host.to_string(), action.clone())));
         let has_hosts = ingress.spec.rules.iter().any(|rule| !rule.host.is_empty());
-        // Any other host name would lead past a server's snippet, or its check of client certificates.
-        let is_confined =
-            context.has_all_defaults || hosts.iter().any(|host| self.servers.restricts(&key.namespace, host));
+        // Any other host name would lead past a server's snippet, or its check of client certificates. That holds also
+        // for a host that another namespace has taken, which `hosts` lacks.
+        let is_confined = context.has_all_defaults
+            || ingress.spec.rules.iter().any(|rule| self.servers.restricts(&key.namespace, &rule.host));
         match self.default {
             None if has_hosts && is_confined => {}
             None => self.default = Some((key, action)),

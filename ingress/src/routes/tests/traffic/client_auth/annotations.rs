@@ -241,6 +241,21 @@ async fn a_namespace_neither_weakens_nor_takes_over_anothers_check() {
 }
 
 #[test]
+fn losing_the_host_does_not_open_the_default_backend() {
+    for guard in [ON, "server-snippet: 'deny all;'"] {
+        let mut fixture = Fixture::new();
+        fixture.is_exclusive = true;
+        set_ca(&mut fixture, secret("app"), &Ca::new("ca").0.pem(), None);
+        let mut own = annotated("web", "/ Prefix a", guard);
+        own["spec"]["defaultBackend"] = json!({"service": {"name": "a", "port": {"number": 80}}});
+
+        fixture.change(RawKind::Added, &own);
+        fixture.change(RawKind::Added, &moved(annotated("guest", "/ Prefix a", ""), "other", 2019));
+        assert_eq!(get(&fixture.build().0, 80, "unknown.example/"), "404", "{guard}");
+    }
+}
+
+#[test]
 fn a_proxy_trusts_only_a_copy_that_was_made_with_the_revocations() {
     let (mut controller, mut proxy) = (Fixture::new(), Fixture::new());
     controller.cluster.role = Role::Controller;
