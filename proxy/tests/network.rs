@@ -9,6 +9,7 @@ mod daemon;
 mod dns;
 mod host;
 mod imports;
+mod ipv6;
 mod lab;
 mod limits;
 mod overlay;

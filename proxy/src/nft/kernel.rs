@@ -13,6 +13,8 @@ use crate::netlink::Socket;
 /// The quiet period after which the tables are listed as a baseline, for when the notifications of a foreign
 /// transaction are lost. Listing is slow with many Services.
 const BASELINE_DELAY: Duration = Duration::from_secs(30);
+/// Encoded rules have about 500 bytes each, and a batch must fit into the socket's buffer.
+const MAX_RULES_PER_BATCH: usize = 96;
 
 /// nftables of the current network namespace.
 #[derive(Debug)]
@@ -45,7 +47,7 @@ impl Kernel {
         })
     }
 
-    /// Applies a transaction atomically.
+    /// Applies a transaction atomically, except that the rules that record new IPv6 clients' session affinity follow it.
     pub fn apply(&mut self, transaction: &Transaction) -> Result<(), NftError> {
         let current = self.catch_up();
         self.may_have_drifted |= self.generation.is_some() && self.generation != current;
@@ -71,7 +73,10 @@ impl Kernel {
                 }
             }
         }
-        Ok(())
+
+        let mut batches = transaction.encoded_rules.chunks(MAX_RULES_PER_BATCH);
+        let added = batches.try_for_each(|rules| self.socket.transact(rules));
+        added.map_err(|error| NftError::Refused(format!("{error}; in a rule for IPv6 session affinity")))
     }
 
     fn replace_keeping_affinity(&mut self, transaction: &Transaction) -> io::Result<()> {

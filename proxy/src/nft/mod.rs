@@ -1,5 +1,6 @@
 //! Programs nftables in-process (compare knftables): tables are data, and their differences one transaction.
 
+mod affinity;
 mod clear;
 mod digest;
 mod elements;

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::time::Duration;
 
 use super::elements::{Changes, Elements, write_elements};
-use super::{Element, Family, Owner, Transaction, clear, wire};
+use super::{Element, Family, Owner, Transaction, affinity, clear, wire};
+use crate::netlink::Message;
 
 /// The kernel rewrites a concatenated interval set for each element that it removes, without yielding the CPU, while
 /// a whole set is dropped at once. Up to this many removals cost less than filling the set again.
@@ -25,6 +27,8 @@ pub struct Table {
     /// Sets that are left out, with the rules that read them, until one of them gets an element.
     dormant: BTreeSet<&'static str>,
     chains: BTreeMap<String, Vec<String>>,
+    /// Rules that libnftables cannot compile, so `chains` lacks them.
+    encoded_rules: Vec<Message>,
     elements: Elements,
     /// The kernel's copy is unknown, and must be replaced as a whole.
     needs_replacement: bool,
@@ -45,6 +49,7 @@ impl Table {
             sets,
             dormant: BTreeSet::new(),
             chains,
+            encoded_rules: Vec::new(),
             elements: Elements::default(),
             needs_replacement: true,
         }
@@ -74,6 +79,14 @@ impl Table {
         });
     }
 
+    /// Ensures that an IPv6 table has a chain that records each client's endpoint in the affinity map for `timeout`.
+    pub(crate) fn need_affinity_chain(&mut self, name: String, timeout: Duration) {
+        if !self.chains.contains_key(&name) {
+            self.encoded_rules.extend(affinity::rules(self.name, &name, timeout));
+            self.need_chain(name, Vec::new);
+        }
+    }
+
     /// Replaces everything that `owner` wants in the table.
     pub fn set(&mut self, owner: &Owner, elements: Vec<Element>) {
         if elements.iter().any(|element| self.dormant.contains(element.set)) {
@@ -98,6 +111,7 @@ impl Table {
             if self.sets.iter().any(|(_, name, _)| *name == clear::AFFINITY) {
                 transaction.with_affinity.push((self.family, self.name));
             }
+            transaction.encoded_rules.extend_from_slice(&self.encoded_rules);
             return transaction.push(&self.replacement(), None);
         }
         let slow = self.slow_removals(&changes);

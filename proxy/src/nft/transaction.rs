@@ -11,17 +11,19 @@ pub struct Transaction {
     pub(super) messages: Option<Vec<Message>>,
     /// Tables that the commands replace and that have an affinity map.
     pub(super) with_affinity: Vec<(Family, &'static str)>,
+    /// Rules that libnftables cannot compile. They are added right after the commands, which create their chains.
+    pub(super) encoded_rules: Vec<Message>,
 }
 
 impl Default for Transaction {
     fn default() -> Self {
-        Self { commands: String::new(), messages: Some(Vec::new()), with_affinity: Vec::new() }
+        Self { messages: Some(Vec::new()), ..String::new().into() }
     }
 }
 
 impl From<String> for Transaction {
     fn from(commands: String) -> Self {
-        Self { commands, messages: None, with_affinity: Vec::new() }
+        Self { commands, messages: None, with_affinity: Vec::new(), encoded_rules: Vec::new() }
     }
 }
 

@@ -211,6 +211,7 @@ impl Chain {
             }
             Self::Admit => source_ranges::rules(family),
             // nft knows the type of a connection's port only where the protocol is given.
+            // `nft::affinity` encodes these rules for IPv6.
             Self::Remember(seconds) => per_protocol(|protocol| {
                 format!(
                     "meta l4proto {protocol} update @affinity {{ {ip} saddr . ct original {ip} daddr . meta l4proto . \

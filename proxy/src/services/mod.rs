@@ -13,6 +13,7 @@ mod stale;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -122,7 +123,12 @@ impl Services {
             if let Chain::Remember(seconds) = chain {
                 self.timeouts.insert(seconds);
             }
-            self.table.need_chain(chain.to_string(), || chain.rules(family, self.pods, self.draw));
+            match (chain, family) {
+                (Chain::Remember(seconds), Family::V6) => {
+                    self.table.need_affinity_chain(chain.to_string(), Duration::from_secs(seconds.into()));
+                }
+                _ => self.table.need_chain(chain.to_string(), || chain.rules(family, self.pods, self.draw)),
+            }
         }
         self.table.set(key, rendered.elements);
         rendered.problems
