@@ -49,8 +49,9 @@ impl Plugin for IngressWarnings {
 }
 
 fn of_class(object: &Value) -> Vec<String> {
-    const DIFFERENCES: &str = "windlass.dev/defaults: ingress-nginx's ConfigMap is not read, and a request's body \
-                               has no limit unless its Ingress sets proxy-body-size";
+    const DIFFERENCES: &str = "windlass.dev/defaults: ingress-nginx's ConfigMap and flags are not read, so none of \
+                               their restrictions applies, such as global-auth-url, address lists, block-*, \
+                               ModSecurity or bans on snippets; a body has no limit without proxy-body-size";
     let metadata = annotated(object);
     let differences = class::has_nginx_defaults(&metadata).then(|| DIFFERENCES.to_owned());
     class::error(&metadata).into_iter().chain(differences).filter(|_| is_built_in(object)).collect()
