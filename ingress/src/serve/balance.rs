@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue};
+use jiff::{SignedDuration, Timestamp};
 
 use crate::table::{Affinity, Canary, Rule, Target, Upstream, Variables, cookies};
 
@@ -58,11 +59,16 @@ pub(super) fn session_cookie(
     upstream: &Upstream,
     endpoint: SocketAddr,
     is_https: bool,
+    now: Timestamp,
 ) -> Option<HeaderValue> {
-    let Affinity::Cookie { name, path, attributes } = affinity else { return None };
+    let Affinity::Cookie { name, path, expires, attributes } = affinity else { return None };
     let (id, path) = (hash(seed(upstream), &endpoint), path.as_deref().unwrap_or("/"));
     let secure = if is_https && !attributes.contains("; Secure") { "; Secure" } else { "" };
-    format!("{name}={id:016x}; Path={path}{attributes}{secure}").try_into().ok()
+    let end = expires.and_then(|seconds| now.checked_add(SignedDuration::from_secs(seconds.into())).ok());
+    let expires =
+        end.map(|end| end.strftime("; Expires=%a, %d-%b-%y %H:%M:%S GMT").to_string()).unwrap_or_default();
+
+    format!("{name}={id:016x}; Path={path}{expires}{attributes}{secure}").try_into().ok()
 }
 
 fn session(upstream: &Upstream, cookie: &str, headers: &HeaderMap) -> Option<SocketAddr> {
@@ -88,4 +94,22 @@ fn hash(seed: u64, endpoint: &SocketAddr) -> u64 {
             .into_iter()
             .fold(hash ^ word, |hash, (shift, factor)| (hash ^ hash >> shift).wrapping_mul(factor))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::Protocol;
+
+    /// The date is the example of `ngx.cookie_time` in lua-nginx-module's manual.
+    #[test]
+    fn a_session_cookie_expires_at_a_date() {
+        let affinity =
+            Affinity::Cookie { name: "a".into(), path: None, expires: Some(35), attributes: "".into() };
+        let upstream = Upstream::new("web", Protocol::Http1);
+        let now = Timestamp::from_second(1_290_079_620).unwrap();
+
+        let cookie = session_cookie(&affinity, &upstream, ([10, 0, 0, 1], 80).into(), false, now).unwrap();
+        assert!(cookie.as_bytes().ends_with(b"; Path=/; Expires=Thu, 18-Nov-10 11:27:35 GMT"), "{cookie:?}");
+    }
 }

@@ -72,10 +72,12 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     // A token of its own, as polling the port's would take a lock that all threads share.
     let closing = port.closing.child_token();
     let (shared, activity) = (worker.shared.clone(), Arc::new(Activity::new()));
+    let mut balancer_port = None;
     if shared.features.proxy_protocol_from.iter().any(|network| network.contains(&peer.ip().to_canonical())) {
         let header = timeout(shared.options.header_timeout, proxy_protocol::read(&mut stream)).await;
         match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(client) => peer = client.unwrap_or(peer),
+            Ok(Some((client, port))) => (peer, balancer_port) = (client, Some(port)),
+            Ok(None) => {}
             Err(error) => {
                 if error.kind() == io::ErrorKind::InvalidData {
                     shared.metrics.errors.with_label_values(&["invalid PROXY protocol header"]).inc();
@@ -99,7 +101,8 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
         Err(error) => return debug!(%peer, %error, "connection ended before its first request"),
     };
     let public_port = port.listener.load().routes.public_port.unwrap_or(port.address.port());
-    let origin = Origin::new(peer.ip(), public_port, port.tls.is_some());
+    let mut origin = Origin::new(peer.ip(), public_port, port.tls.is_some());
+    origin.balancer_port = balancer_port;
     let (listener, tunnel) = (port.listener.clone(), Mutex::default());
     let client =
         Arc::new(Client { worker, listener, origin, server_name, certificate, closing, activity, tunnel });

@@ -101,6 +101,19 @@ impl Failure {
         }
     }
 
+    /// The title of nginx's page for the status, which monitors look for.
+    pub(super) fn nginx_title(self) -> String {
+        let status = self.status();
+        let words = match status {
+            StatusCode::UNAUTHORIZED => "Authorization Required",
+            StatusCode::PAYLOAD_TOO_LARGE => "Request Entity Too Large",
+            StatusCode::SERVICE_UNAVAILABLE => "Service Temporarily Unavailable",
+            StatusCode::GATEWAY_TIMEOUT => "Gateway Time-out",
+            _ => status.canonical_reason().unwrap_or_default(),
+        };
+        format!("{} {words}", status.as_u16())
+    }
+
     /// The response's body, the access log's `error` and a metric's label. It reveals nothing of the cluster.
     pub(super) fn reason(self) -> &'static str {
         match self {

@@ -14,6 +14,8 @@ static HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 static PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+static ORIGINAL_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+static ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-original-forwarded-host");
 
 /// This proxy's entry in `Via`.
 const VIA_ENTRY: &str = "1.1 windlass-ingress";
@@ -25,11 +27,22 @@ pub(super) struct Origin {
     /// The local port to which the client connected.
     pub(super) port: u16,
     pub(super) scheme: &'static str,
+    /// The port of the load balancer, if that sent the PROXY protocol.
+    pub(super) balancer_port: Option<u16>,
     address_value: HeaderValue,
     port_value: HeaderValue,
     scheme_value: HeaderValue,
     /// This hop's element of `Forwarded`, without the host.
     element: String,
+}
+
+/// The `X-Forwarded-For` and `X-Forwarded-Host` that a request arrived with, from anybody.
+pub(super) struct Claims([Vec<HeaderValue>; 2]);
+
+impl Claims {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        Self([&FOR, &HOST].map(|name| headers.get_all(name).iter().cloned().collect()))
+    }
 }
 
 impl Origin {
@@ -40,7 +53,16 @@ impl Origin {
             IpAddr::V6(_) => format!("for=\"[{address}]\";proto={scheme}"),
         };
         let (port_value, scheme_value) = (port.into(), HeaderValue::from_static(scheme));
-        Self { address, port, scheme, address_value: value(address), port_value, scheme_value, element }
+        Self {
+            address,
+            port,
+            scheme,
+            balancer_port: None,
+            address_value: value(address),
+            port_value,
+            scheme_value,
+            element,
+        }
     }
 
     /// Sets the forwarding headers and returns the client's address. `host` must have been validated.
@@ -84,6 +106,33 @@ impl Origin {
             }
         }
         client
+    }
+
+    /// Changes the forwarding headers, which must have been set, to those that ingress-nginx's backends get.
+    pub(super) fn set_nginx_headers(&self, headers: &mut HeaderMap, Claims(claims): Claims) {
+        for (name, values) in [&ORIGINAL_FOR, &ORIGINAL_HOST].into_iter().zip(claims) {
+            remove(headers, |other| normalized(other).eq(name.as_str().bytes()));
+            for value in values {
+                headers.append(name, value);
+            }
+        }
+
+        if let Some(port) = self.balancer_port {
+            // Another port is from a trusted proxy.
+            if headers.get(&PORT) == Some(&self.port_value) {
+                headers.insert(&PORT, port.into());
+            }
+            // A load balancer that ends TLS has no other way to say so.
+            if port == 443 {
+                headers.insert(&PROTO, HeaderValue::from_static("https"));
+            }
+        }
+
+        // A backend that prefers `Forwarded` would take this hop's plain HTTP for the client's.
+        let is_first = |value: &HeaderValue| value.as_bytes().starts_with(self.element.as_bytes());
+        if self.scheme == "http" && is_https(headers) && headers.get(FORWARDED).is_some_and(is_first) {
+            headers.remove(FORWARDED);
+        }
     }
 }
 

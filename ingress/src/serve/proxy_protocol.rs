@@ -13,8 +13,11 @@ const PROXY: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
-/// The client's address; `None` for the load balancer's own connection, such as a health check.
-pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+/// The client's address, and the load balancer's port to which it connected.
+type Ends = (SocketAddr, u16);
+
+/// Returns `None` for the load balancer's own connection, such as a health check.
+pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Ends>> {
     let mut start = vec![0; SIGNATURE.len()];
     stream.read_exact(&mut start).await?;
     let parsed = if start == SIGNATURE {
@@ -36,19 +39,21 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
     parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid PROXY protocol header"))
 }
 
-fn binary<const N: usize>(body: &[u8]) -> Option<SocketAddr>
+fn binary<const N: usize>(body: &[u8]) -> Option<Ends>
 where
     IpAddr: From<[u8; N]>,
 {
-    let [high, low, _, _] = *body.get(2 * N..)?.first_chunk()?;
-    Some(SocketAddr::new(IpAddr::from(*body.first_chunk::<N>()?), u16::from_be_bytes([high, low])))
+    let port = |at: usize| Some(u16::from_be_bytes(*body.get(at..)?.first_chunk()?));
+    let client = SocketAddr::new(IpAddr::from(*body.first_chunk::<N>()?), port(2 * N)?);
+    Some((client, port(2 * N + 2)?))
 }
 
-fn text(line: &[u8]) -> Option<Option<SocketAddr>> {
+fn text(line: &[u8]) -> Option<Option<Ends>> {
     match str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect::<Vec<_>>()[..] {
         ["PROXY", "UNKNOWN", ..] => Some(None),
-        ["PROXY", "TCP4" | "TCP6", address, _, port, _] => {
-            Some(Some(SocketAddr::new(address.parse().ok()?, port.parse().ok()?)))
+        ["PROXY", "TCP4" | "TCP6", address, _, port, own_port] => {
+            let client = SocketAddr::new(address.parse().ok()?, port.parse().ok()?);
+            Some(Some((client, own_port.parse().ok()?)))
         }
         _ => None,
     }
@@ -62,12 +67,12 @@ mod tests {
     async fn a_header_is_read_to_its_end_and_no_further() {
         let binary = |rest: &[u8]| [&SIGNATURE, rest].concat();
         for (header, expected) in [
-            (b"PROXY TCP4 192.0.2.1 192.0.2.2 7 443\r\n".to_vec(), "Some(192.0.2.1:7)"),
-            (b"PROXY TCP6 2001:db8::1 ::1 7 443\r\n".to_vec(), "Some([2001:db8::1]:7)"),
+            (b"PROXY TCP4 192.0.2.1 192.0.2.2 7 443\r\n".to_vec(), "Some((192.0.2.1:7, 443))"),
+            (b"PROXY TCP6 2001:db8::1 ::1 7 443\r\n".to_vec(), "Some(([2001:db8::1]:7, 443))"),
             (b"PROXY UNKNOWN\r\n".to_vec(), "None"),
             (
                 binary(&[0x21, 0x11, 0, 15, 192, 0, 2, 1, 192, 0, 2, 2, 0, 7, 1, 187, 4, 0, 0]),
-                "Some(192.0.2.1:7)",
+                "Some((192.0.2.1:7, 443))",
             ),
             (binary(&[0x20, 0, 0, 0]), "None"),
         ] {

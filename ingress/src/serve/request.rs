@@ -51,7 +51,14 @@ pub(super) fn respond(
                     Failure::InvalidCertificate(defect) => Some(defect.text()),
                     _ => exchange.route.as_ref().and_then(Route::rejection),
                 };
-                reject(failure, detail, is_grpc, request.method == Method::HEAD)
+                let has_title = match &exchange.route {
+                    Some(route) => route.has_nginx_defaults(),
+                    None => exchange.client.listener.load().routes.has_nginx_defaults,
+                };
+                let title = has_title.then(|| failure.nginx_title());
+                let parts = [title.as_deref(), Some(failure.reason()), detail];
+                let text = Vec::from_iter(parts.into_iter().flatten()).join(": ") + "\n";
+                reject(failure, text, is_grpc, request.method == Method::HEAD)
             }
         };
         exchange.record_outcome(&request, response.headers());
@@ -78,6 +85,7 @@ async fn proxy(
     let host = authority.as_ref().map(headers::host_name).transpose()?.unwrap_or_default();
     // Before matching, so that rules see the headers that the backend will see.
     let upgrade = headers::clean_request(request)?;
+    let claims = forwarded::Claims::of(&request.headers);
     let address = client.origin.set_forwarding_headers(
         &mut request.headers,
         authority.as_ref(),
@@ -95,6 +103,9 @@ async fn proxy(
     // Before a snippet can remove `Via`.
     let hops = forwarded::hops(&request.headers);
     let route = exchange.route.insert(find_route(client, &host, request)?);
+    if route.has_nginx_defaults() {
+        origin.set_nginx_headers(&mut request.headers, claims);
+    }
     let publish = |mut response: Response<Content>| {
         if let Some(forwarder) = &forwarder {
             let is_served = |name: &str| name == host || client.listener.load().routes.has_host(name);
@@ -182,7 +193,10 @@ pub(super) async fn own_response(
     if is_preflight {
         return Ok(Some(empty(StatusCode::NO_CONTENT)));
     }
-    if let Some(response) = route.snippets.as_ref().and_then(|snippets| snippets.response(request)) {
+    let is_relative = policy.is_some_and(|policy| policy.has_relative_redirects);
+    if let Some(response) =
+        route.snippets.as_ref().and_then(|snippets| snippets.response(request, is_relative))
+    {
         return response.map(Some);
     }
     match (route.apply(request, host, &client.origin)?, policy) {
@@ -224,9 +238,10 @@ async fn forward(
     let send_timeout = policy.send_timeout.filter(|_| !upload.is_empty()).unwrap_or_default();
     let response_timeout = policy.read_timeout.unwrap_or(options.backend_timeout).max(send_timeout);
     let has_timeouts = timeouts.request.or(timeouts.backend_request).is_some();
+    let awaits_headers = is_timed || policy.has_nginx_defaults && policy.read_timeout.is_some();
     let call = BackendRequest {
         timeouts,
-        response_timeout: (is_timed && !has_timeouts).then_some(response_timeout),
+        response_timeout: (awaits_headers && !has_timeouts).then_some(response_timeout),
         connect_timeout: policy.connect_timeout.unwrap_or(options.connect_timeout),
         preferred_endpoint: effects.preferred_endpoint,
         retry: policy.retry.as_deref(),
@@ -238,8 +253,8 @@ async fn forward(
     if let Some(affinity) = &policy.affinity
         && let Some(endpoint) = attempts.endpoint.filter(|used| Some(*used) != effects.preferred_endpoint)
     {
-        let cookie =
-            balance::session_cookie(affinity, upstream, endpoint, forwarded::is_https(&request.headers));
+        let is_https = forwarded::is_https(&request.headers);
+        let cookie = balance::session_cookie(affinity, upstream, endpoint, is_https, jiff::Timestamp::now());
         effects.response_headers.extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
     }
     let gzip = client.worker.shared.features.gzip.then(|| Gzip::negotiate(request, &mut response)).flatten();
@@ -277,12 +292,8 @@ pub(super) fn clean_response(
     Ok(())
 }
 
-fn reject(failure: Failure, detail: Option<&str>, is_grpc: bool, is_head: bool) -> Response<Content> {
-    let text = match detail {
-        _ if is_grpc || is_head => Bytes::new(),
-        Some(detail) => format!("{}: {detail}\n", failure.reason()).into(),
-        None => format!("{}\n", failure.reason()).into(),
-    };
+fn reject(failure: Failure, text: String, is_grpc: bool, is_head: bool) -> Response<Content> {
+    let text = if is_grpc || is_head { Bytes::new() } else { text.into() };
     let mut response = Response::new(Content::Text(text));
     let mut set =
         |name: &'static str, value| response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -121,7 +121,9 @@ impl Route {
                 Filter::RedirectUnlessHttps(_) if is_https(&request.headers) => {}
                 Filter::Redirect(redirect) | Filter::RedirectUnlessHttps(redirect) => {
                     let target = self.modified(request, redirect.path.as_ref())?;
-                    let location = location(redirect, &target, host, origin).ok_or(Failure::InvalidFilter)?;
+                    let omits_slash = self.policy.as_ref().is_some_and(|policy| policy.omits_root_slash);
+                    let target = (!omits_slash || host.is_empty() || target != "/").then_some(&target);
+                    let location = location(redirect, target, host, origin).ok_or(Failure::InvalidFilter)?;
                     return Ok(Some((redirect.status, location)));
                 }
             }
@@ -166,6 +168,10 @@ impl Route {
     /// The rule's own checks of client certificates.
     pub(super) fn client_auth(&self) -> &[Arc<ClientAuth>] {
         self.policy.as_ref().map_or(&[], |policy| &policy.client_auth)
+    }
+
+    pub(super) fn has_nginx_defaults(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.has_nginx_defaults)
     }
 
     /// Why the rule rejects every request, if it does.
@@ -269,7 +275,7 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     http::uri::PathAndQuery::try_from(target).ok().map(Uri::from)
 }
 
-fn location(redirect: &Redirect, target: &Uri, host: &str, origin: &Origin) -> Option<HeaderValue> {
+fn location(redirect: &Redirect, target: Option<&Uri>, host: &str, origin: &Origin) -> Option<HeaderValue> {
     let scheme = redirect.scheme.as_ref().map_or(origin.scheme, |scheme| scheme.as_str());
     let usual = if scheme == "https" { 443 } else { 80 };
     let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { usual } else { origin.port });
@@ -277,7 +283,7 @@ fn location(redirect: &Redirect, target: &Uri, host: &str, origin: &Origin) -> O
     let host = redirect.hostname.as_deref().unwrap_or(host);
     // An HTTP/1.0 request need not name a host.
     let site = if host.is_empty() { String::new() } else { format!("{scheme}://{host}{port}") };
-    HeaderValue::try_from(format!("{site}{target}")).ok()
+    HeaderValue::try_from(site + &target.map(Uri::to_string).unwrap_or_default()).ok()
 }
 
 #[cfg(test)]
@@ -329,7 +335,7 @@ mod tests {
             let scheme = scheme.map(|scheme| scheme.parse().unwrap());
             let redirect = Redirect { scheme, hostname: None, port, path: None, status: StatusCode::FOUND };
             let origin = Origin::new([127, 0, 0, 1].into(), listener, false);
-            assert_eq!(location(&redirect, &Uri::from_static("/p?q"), "a", &origin).unwrap(), expected);
+            assert_eq!(location(&redirect, Some(&Uri::from_static("/p?q")), "a", &origin).unwrap(), expected);
         }
     }
 }

@@ -62,11 +62,15 @@ impl Selection {
     }
 
     /// The response of a `return`, or of a rewrite that redirects.
-    pub(super) fn response(&self, request: &Parts) -> Option<Result<Response<Content>, Failure>> {
+    pub(super) fn response(
+        &self,
+        request: &Parts,
+        is_relative: bool,
+    ) -> Option<Result<Response<Content>, Failure>> {
         let (status, text) = self.returned.as_ref()?;
         if matches!(status.as_u16(), 301..=303 | 307 | 308) {
             let scheme = if is_https(&request.headers) { "https://" } else { "http://" };
-            let host = request.headers.get(HOST).filter(|_| text.starts_with(b"/"));
+            let host = request.headers.get(HOST).filter(|_| !is_relative && text.starts_with(b"/"));
             let location =
                 host.map_or(text.clone(), |host| [scheme.as_bytes(), host.as_bytes(), text].concat());
             return Some(

@@ -19,6 +19,8 @@ static HASHERS: Semaphore = Semaphore::const_new(2);
 
 pub(crate) struct Htpasswd {
     users: HashMap<Vec<u8>, Arc<User>>,
+    /// The number of the first line that admits nobody.
+    first_unusable: Option<usize>,
 }
 
 struct User {
@@ -37,6 +39,8 @@ enum Hash {
     /// The digest followed by its salt.
     Sha1(Vec<u8>),
     Plain(String),
+    /// No password matches. As in nginx, the entry still hides later ones of its user.
+    Unusable,
 }
 
 impl std::fmt::Debug for Htpasswd {
@@ -46,21 +50,30 @@ impl std::fmt::Debug for Htpasswd {
 }
 
 impl Htpasswd {
-    /// Parses lines of `user:hash[:comment]`. An error quotes nothing of the text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    /// Parses lines of `user:hash[:comment]`. See [`Self::problem`] for those that cannot be used.
+    pub(crate) fn parse(text: &str) -> Self {
         let mut users = HashMap::new();
+        let mut first_unusable = None;
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             let mut fields = line.split(':');
-            let (name, hash) = fields.next().zip(fields.next().and_then(Hash::parse)).ok_or_else(|| {
-                format!(
-                    "entry {number} is not USER:HASH with apr1, SHA-1, or bcrypt of a cost up to {MAX_BCRYPT_COST}; \
-                     use htpasswd -B"
-                )
-            })?;
+            let name = fields.next().unwrap_or_default();
+            let hash = fields.next().and_then(Hash::parse).unwrap_or_else(|| {
+                first_unusable.get_or_insert(number);
+                Hash::Unusable
+            });
             users.entry(name.into()).or_insert_with(|| Arc::new(User { hash, verified: OnceLock::new() }));
         }
-        Ok(Self { users })
+        Self { users, first_unusable }
+    }
+
+    /// Names the first unusable entry, and quotes nothing of it.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let number = self.first_unusable?;
+        Some(format!(
+            "entry {number} is not USER:HASH with apr1, SHA-1, or bcrypt of a cost up to {MAX_BCRYPT_COST}; \
+             use htpasswd -B"
+        ))
     }
 
     /// A slow hash waits for a permit of `turn`.
@@ -122,6 +135,7 @@ impl Hash {
                 equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), expected)
             }
             Self::Plain(expected) => equal(password, expected.as_bytes()),
+            Self::Unusable => false,
         }
     }
 }
@@ -166,7 +180,7 @@ mod tests {
             "{SHA}Dl9y6DP3lQGeppW8gkctN4tuDQ0=",
             "$1$Ln/9IwIX$A1pBWyLudZAaVleT0xA2r/",
         ] {
-            let users = Htpasswd::parse(&format!("\u{feff}# users\r\n\r\nuser:{hash}:comment\r\n")).unwrap();
+            let users = Htpasswd::parse(&format!("\u{feff}# users\r\n\r\nuser:{hash}:comment\r\n"));
             for _ in 0..2 {
                 assert!(users.verify(&turn, b"user", PASSWORD).await, "{hash}");
                 assert!(
@@ -181,7 +195,7 @@ mod tests {
     fn an_unusable_entry_is_named_and_not_quoted() {
         for line in ["user:secret", "secret", "user:$6$secret$x", &format!("user:$2y$31${}", ".".repeat(53))]
         {
-            let error = Htpasswd::parse(line).unwrap_err();
+            let error = Htpasswd::parse(line).problem().unwrap();
             assert!(error.starts_with("entry 1 ") && !error.contains("secret"), "{error}");
         }
     }

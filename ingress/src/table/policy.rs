@@ -66,6 +66,12 @@ pub(crate) struct Policy {
     pub response: Option<Arc<ResponseChanges>>,
     /// Whether responses over TLS get ingress-nginx's `Strict-Transport-Security`.
     pub has_hsts: bool,
+    /// Whether forwarding headers, the titles of errors and gRPC's read timeout are those of ingress-nginx.
+    pub has_nginx_defaults: bool,
+    /// Whether the redirect of `/` to HTTPS names no path.
+    pub omits_root_slash: bool,
+    /// Whether a snippet's redirect to a path is sent without the scheme and host.
+    pub has_relative_redirects: bool,
 }
 
 /// A translated snippet, or a block in it.
@@ -224,8 +230,8 @@ pub(crate) struct Canary {
 /// Keeps a client's requests on one endpoint.
 #[derive(Clone, Debug)]
 pub(crate) enum Affinity {
-    /// `attributes` follow the value in `Set-Cookie`, without the path.
-    Cookie { name: Arc<str>, path: Option<Arc<str>>, attributes: Arc<str> },
+    /// `attributes` follow the value in `Set-Cookie`, without the path and the date that `expires` seconds give.
+    Cookie { name: Arc<str>, path: Option<Arc<str>>, expires: Option<u32>, attributes: Arc<str> },
     /// Consistent hashing of this key.
     Hash(Template),
 }

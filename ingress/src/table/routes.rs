@@ -34,6 +34,8 @@ pub struct Routes {
     /// The port that clients connect to, if a Service maps it to the bound one.
     pub(crate) public_port: Option<u16>,
     pub(crate) published_ports: PublishedPorts,
+    /// Whether a request without a route is rejected as by ingress-nginx.
+    pub(crate) has_nginx_defaults: bool,
     /// The host and the response of each ACME challenge, by path. In `hosts`, one would hide a wildcard's rules from
     /// the lookups that take only the most specific host.
     pub(crate) challenges: HashMap<String, (String, Handler)>,

@@ -35,6 +35,7 @@ use self::warnings::{Failures, Warnings};
 pub(crate) use self::warnings::{Impact, Warning};
 use super::cluster::{Cluster, GatewayApiKind};
 
+use super::objects::referenced::Referent;
 use crate::table::{Certificate, Certificates, Host, Listener, Permits, RateLimiter, Routes, Table};
 
 /// The ports that may be bound.
@@ -180,7 +181,7 @@ pub(crate) fn build(
         challenges::add_routes(cluster, routes);
         ingresses.add_routes(routes, Some(ports.https), &seniority);
     }
-    let default = ingresses.exist.then(|| default_certificate(cluster, &cache.settings)).flatten();
+    let default = ingresses.exist.then(|| default_certificate(cluster, cache)).flatten();
     let needs_self_signed = default.is_none() && ingresses.tls.needs_default;
     let has_certificate = !ingresses.tls.certificates.is_empty() || default.is_some() || needs_self_signed;
     if has_certificate || !ingresses.passthrough.is_empty() {
@@ -224,7 +225,8 @@ pub(crate) fn build(
     let mut certificates = std::mem::take(&mut ingresses.tls.secret_keys);
     certificates.extend(gateways.secrets().chain(&cache.settings.default_certificate).cloned());
     let expiry = |key: &Key| {
-        let time = backends::certificate(cluster, key.clone()).ok()?.expiry()?;
+        let of_other_type = || cluster.content(&Referent::Secret(key.clone()))?.ok();
+        let time = cluster.tls_secret(key).or_else(of_other_type)?.certificate().as_ref().ok()?.expiry()?;
         Some(([key.namespace.clone(), key.name.clone()], time))
     };
     let ports = listeners.keys().copied().collect();
@@ -242,8 +244,10 @@ pub(crate) fn build(
     )
 }
 
-fn default_certificate(cluster: &Cluster, settings: &Settings) -> Option<Certificate> {
-    backends::certificate(cluster, settings.default_certificate.clone()?)
+fn default_certificate(cluster: &Cluster, cache: &mut BuildCache) -> Option<Certificate> {
+    cache
+        .references
+        .certificate_of_any_type(cluster, cache.settings.default_certificate.clone()?)
         .inspect_err(|error| tracing::warn!(%error, "cannot use --default-ssl-certificate"))
         .ok()
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use annotations::values::is_dns_name;
+use client::Key;
 
+use super::backends::{self, Unresolved};
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::referenced::{CRL_KEY, Content, Referent};
-use crate::table::Authority;
+use crate::table::{Authority, Certificate};
 
 const MAX_PER_NAMESPACE: usize = 128;
 /// A lookup that hangs holds a thread.
@@ -66,6 +68,25 @@ impl References {
             return Err(format!("{referent} {PENDING}"));
         }
         content.authority().map_err(|error| format!("{referent}: {error}"))
+    }
+
+    /// The certificate in a Secret, whatever its type. Only those of the type `kubernetes.io/tls` are watched.
+    pub(super) fn certificate_of_any_type(
+        &mut self,
+        cluster: &Cluster,
+        key: Key,
+    ) -> Result<Certificate, Unresolved> {
+        if cluster.tls_secret(&key).is_some() {
+            return backends::certificate(cluster, key);
+        }
+
+        // A limit of their own, so that missing certificates cannot displace a namespace's passwords and CAs.
+        let budget = format!("{}/certificates", key.namespace);
+        match self.get(cluster, &budget, Referent::Secret(key.clone()), &["tls.crt", "tls.key"]) {
+            Ok(content) => content.certificate().clone().map_err(|reason| Unresolved::BadSecret(key, reason)),
+            Err(error) if error.ends_with(PENDING) => Err(Unresolved::BadSecret(key, error)),
+            Err(_) => Err(Unresolved::NoSecret(key)),
+        }
     }
 
     /// The referents since the last call. Several namespaces may read different keys of one.

@@ -42,7 +42,11 @@ pub(crate) fn htpasswd(text: &str) {
         LazyLock::new(|| Builder::new_current_thread().build().expect("a runtime"));
     let Some((password, file)) = text.split_once('\n') else { return };
     // bcrypt is a library's, and slow by design.
-    let Some(users) = Htpasswd::parse(file).ok().filter(|_| !file.contains("$2")) else { return };
+    if file.contains("$2") {
+        return;
+    }
+
+    let users = Htpasswd::parse(file);
     let verify = |password: &str| {
         RUNTIME.block_on(users.verify(&Arc::new(Semaphore::new(1)), b"u", password.as_bytes()))
     };

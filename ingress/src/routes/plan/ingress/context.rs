@@ -18,8 +18,8 @@ use crate::routes::plan::backends::Transport;
 use crate::routes::plan::nginx::Settings;
 use crate::routes::plan::warnings::{Impact, Warnings};
 use crate::table::{
-    Access, Affinity, CHALLENGE_PATH, DirectResponse, Handler, Pattern, Policy, Rule, Source, Target,
-    Template, header_templates,
+    Access, Affinity, CHALLENGE_PATH, DirectResponse, Handler, Pattern, Policy, Protocol, Rule, Source,
+    Target, Template, Upstream, header_templates,
 };
 
 /// The request headers that ingress-nginx sets beyond the usual forwarding headers.
@@ -97,6 +97,9 @@ impl<'a> IngressContext<'a> {
         let has_nginx_defaults = has_nginx_defaults(&class.metadata);
         let has_all_defaults = has_nginx_defaults && all_nginx_defaults;
         settings.policy.has_hsts = has_all_defaults;
+        // ingress-nginx removes the last slash of any target, which changes the meaning of all but `/`.
+        settings.policy.omits_root_slash =
+            has_all_defaults && !annotations::is_true(&ingress.metadata, "preserve-trailing-slash");
         if has_nginx_defaults {
             settings.policy.request_headers.extend_from_slice(&NGINX_HEADERS);
         }
@@ -201,7 +204,15 @@ impl<'a> IngressContext<'a> {
             if self.settings.policy.direct_response.is_none() {
                 warnings.add(None, self.key, "InvalidBackend", message);
             }
-            Target::Status(StatusCode::SERVICE_UNAVAILABLE)
+
+            // `default-backend` stands in for a missing Service as for one without pods.
+            match backend.service.as_ref().filter(|_| self.settings.policy.fallback.is_some()) {
+                Some(service) => {
+                    let name = format!("{}/{}:{}", self.key.namespace, service.name, service.port.number);
+                    Target::Upstream(Upstream::new(&name, Protocol::Http1))
+                }
+                None => Target::Status(StatusCode::SERVICE_UNAVAILABLE),
+            }
         })
     }
 
@@ -257,8 +268,9 @@ impl<'a> IngressContext<'a> {
             true => HttpsRedirect::IfHostHasTls,
             false => HttpsRedirect::Never,
         };
-        let policy =
-            policy.or_else(|| Some(Policy { rejection: Some(self.rejection.clone()?), ..Policy::default() }));
+        let policy = policy
+            .or_else(|| Some(Policy { rejection: Some(self.rejection.clone()?), ..Policy::default() }))
+            .map(|policy| Policy { has_nginx_defaults: self.has_all_defaults, ..policy });
         let handler = Handler { rule, policy: policy.map(Arc::new) };
         let transport = self.settings.transport.clone();
         PathAction { handler, https_redirect, transport, schemes: Schemes::Both, other_scheme: None }

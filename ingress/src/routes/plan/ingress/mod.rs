@@ -47,6 +47,8 @@ use crate::table::{
 #[derive(Default)]
 pub(super) struct Ingresses<'a> {
     pub exist: bool,
+    /// Whether any has all of ingress-nginx's defaults.
+    pub has_nginx_defaults: bool,
     pub tls: IngressTls<'a>,
     /// The hosts whose TLS connections go to a backend.
     pub passthrough: Vec<(&'a str, Handler)>,
@@ -197,6 +199,7 @@ impl<'a> Ingresses<'a> {
             settings,
             &mut self.warnings,
         );
+        self.has_nginx_defaults |= context.has_all_defaults;
         self.apply_traefik(cluster, &cache.settings, &mut context);
         self.confine_sign_in(&cache.settings, &mut context);
 
@@ -205,7 +208,7 @@ impl<'a> Ingresses<'a> {
             return self.add_canary(cluster, cache, &context, &rules);
         }
         self.servers.enforce(&mut context, &mut self.warnings);
-        self.tls.add(cluster, &context, &object.created, &self.hosts, &cache.settings, &mut self.warnings);
+        self.tls.add(cluster, &context, &object.created, &self.hosts, cache, &mut self.warnings);
         let hosts: BTreeSet<_> = rules.iter().map(|rule| &*rule.host).collect();
         for host in hosts.iter().filter(|host| self.annotated_hosts.contains(*host)) {
             self.locations.entry((&key.namespace, host)).or_insert_with(|| LocationList::new(&context));
@@ -493,6 +496,7 @@ impl<'a> Ingresses<'a> {
         seniority: &Seniority<'_>,
     ) {
         self.add_demands(routes, seniority);
+        routes.has_nginx_defaults = self.has_nginx_defaults;
 
         let handler = |host: &str, action: &PathAction| {
             let action = action.over(redirect_port.is_none());

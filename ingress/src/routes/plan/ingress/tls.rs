@@ -10,7 +10,7 @@ use crate::routes::cluster::Cluster;
 use crate::routes::plan::backends::Unresolved;
 use crate::routes::plan::gateway::TlsListener;
 use crate::routes::plan::warnings::Warnings;
-use crate::routes::plan::{Settings, backends, nginx};
+use crate::routes::plan::{BuildCache, backends, nginx};
 use crate::table::{Certificate, Host, HostOwners};
 
 /// The most entries of `spec.tls` without hosts. Each applies to all hosts of the rules.
@@ -98,11 +98,16 @@ impl<'a> IngressTls<'a> {
         context: &IngressContext<'a>,
         created: &str,
         owners: &HostOwners,
-        settings: &Settings,
+        cache: &mut BuildCache,
         warnings: &mut Warnings,
     ) {
         let IngressContext { key, ingress, .. } = *context;
         let mut warn = |reason, message| warnings.add(None, key, reason, message);
+        let BuildCache { settings, references, .. } = cache;
+        let mut read = |secret| match context.has_all_defaults {
+            true => references.certificate_of_any_type(cluster, secret),
+            false => backends::certificate(cluster, secret),
+        };
         let has_default = settings.default_certificate.is_some();
         self.needs_default |=
             context.has_all_defaults || context.has_nginx_defaults && !ingress.spec.tls.is_empty();
@@ -112,7 +117,7 @@ impl<'a> IngressTls<'a> {
             .iter()
             .take(MAX_SEARCHED)
             .map(|tls| Key::new(&*key.namespace, &*tls.secret_name));
-        let offered = Vec::from_iter(secrets.flat_map(|secret| backends::certificate(cluster, secret)));
+        let offered = Vec::from_iter(secrets.flat_map(&mut read));
         if !ingress.spec.tls.is_empty() && (context.has_all_defaults || !has_default) {
             self.imply(context, &offered, owners);
         }
@@ -152,7 +157,7 @@ impl<'a> IngressTls<'a> {
             }
             let secret = Key::new(&*key.namespace, &*tls.secret_name);
             self.secret_keys.insert(secret.clone());
-            let certificate = match backends::certificate(cluster, secret) {
+            let certificate = match read(secret) {
                 Ok(certificate) => certificate,
                 Err(error) => {
                     let hint =

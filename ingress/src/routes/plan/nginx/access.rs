@@ -42,10 +42,18 @@ impl Translator<'_> {
         let secret = self
             .referent("auth-secret", Referent::Secret, &[if is_map { ALL_KEYS } else { "auth" }])?
             .ok_or("auth-type: needs auth-secret")?;
+
+        let users = secret.users(is_map).map_err(|error| format!("auth-secret: {error}"))?;
+        match users.problem().map(|problem| format!("auth-secret: {problem}")) {
+            Some(problem) if self.has_all_defaults() => self.settings.defaulted.push(problem),
+            Some(problem) => return Err(problem),
+            None => {}
+        }
+
         self.settings.policy.access.basic = Some(BasicAuth {
             challenge: challenge.unwrap_or(HeaderValue::from_static("Basic realm=\"\"")),
             permits: self.cache.permits(&self.key.namespace),
-            users: secret.users(is_map).map_err(|error| format!("auth-secret: {error}"))?,
+            users,
         });
         Ok(())
     }

@@ -92,6 +92,7 @@ impl Translator<'_> {
         self.settings.policy.affinity = Some(Affinity::Cookie {
             name: self.parse("session-cookie-name", cookie_field)?.unwrap_or("INGRESSCOOKIE").into(),
             path: self.parse("session-cookie-path", cookie_field)?.map(Arc::from),
+            expires,
             attributes: attributes.into_iter().flatten().collect::<String>().into(),
         });
         Ok(())

@@ -9,6 +9,7 @@ mod responses;
 
 use std::sync::Arc;
 
+use annotations::class::has_nginx_defaults;
 use annotations::snippet::{self, Context};
 use annotations::values::{boolean, can_change, items, local_name, one_of, typed};
 use annotations::{Annotated, get, is_canary};
@@ -113,6 +114,11 @@ impl<'a> Translator<'a> {
             self.settings.errors.extend(error);
         }
         self.settings
+    }
+
+    /// Whether the Ingress's class and `--all-nginx-defaults` ask for all of ingress-nginx's defaults.
+    fn has_all_defaults(&self) -> bool {
+        self.cache.settings.all_nginx_defaults && has_nginx_defaults(self.class)
     }
 
     fn text(&mut self, name: &'static str) -> Option<&'a str> {

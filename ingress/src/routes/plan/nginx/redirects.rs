@@ -58,11 +58,21 @@ impl Translator<'_> {
         self.parse_or_default("force-ssl-redirect", boolean);
         self.parse_or_default("server-alias", alias_list);
         self.settings.hosts.app_root = self.parse_or_default("app-root", app_root);
+
+        let is_relative = self.parse_or_default("relative-redirects", boolean);
+        self.settings.policy.has_relative_redirects = is_relative == Some(true);
+        let keeps_paths = is_relative.unwrap_or(!self.has_all_defaults());
+        let parse_location =
+            |text: &str| match keeps_paths || !text.starts_with('/') || text.starts_with("//") {
+                true => Template::parse(text),
+                false => Template::parse(&format!("$scheme://$http_host{text}")),
+            };
+
         for (name, code, default) in [
             ("permanent-redirect", "permanent-redirect-code", StatusCode::MOVED_PERMANENTLY),
             ("temporal-redirect", "temporal-redirect-code", StatusCode::FOUND),
         ] {
-            if let Some(location) = self.template(name)? {
+            if let Some(location) = self.parse(name, parse_location)? {
                 let status = self.parse_or_default(code, redirect_status).unwrap_or(default);
                 self.settings.policy.direct_response = Some(DirectResponse::Redirect(status, location));
             }

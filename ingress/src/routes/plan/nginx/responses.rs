@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use annotations::values::{boolean, error_codes, header_value, replaced_text, replacement};
+use annotations::values::{boolean, error_codes, header_value, local_name, replaced_text, replacement};
 use client::Key;
 
 use super::Translator;
 use crate::routes::objects::ingress::BackendPort;
+use crate::routes::objects::referenced::{ALL_KEYS, Referent};
 use crate::routes::plan::backends::Transport;
 use crate::table::{ErrorPages, ResponseChanges, Upstream};
 
@@ -33,6 +34,13 @@ impl Translator<'_> {
     }
 
     pub(super) fn response_changes(&mut self) -> Result<(), String> {
+        // The headers may be what keeps a page from being framed or cached. Admission has warned of a foreign name.
+        let is_local =
+            self.text("custom-headers").is_some_and(|name| local_name(name, &self.key.namespace).is_ok());
+        if is_local && self.has_all_defaults() {
+            self.referent("custom-headers", Referent::ConfigMap, &[ALL_KEYS])?;
+        }
+
         let [from, to] = ["proxy-redirect-from", "proxy-redirect-to"]
             .map(|name| self.parse_or_default(name, replaced_text)?);
         let [cookie_domain, cookie_path] = ["proxy-cookie-domain", "proxy-cookie-path"]

@@ -1,4 +1,4 @@
-//! What ingress-nginx does without annotations. The expectations are from `createServers` in its controller.go.
+//! What ingress-nginx does without annotations. The expectations are from its controller.go, nginx.tmpl and e2e suite.
 
 use super::*;
 
@@ -49,7 +49,7 @@ async fn a_certificate_is_chosen_by_its_own_names() {
     ] {
         object["spec"]["tls"] = tls;
         site.apply(&object);
-        site.expect(&[("/ host: x.b.test", "308 https://x.b.test/")]).await;
+        site.expect(&[("/ host: x.b.test", "308 https://x.b.test")]).await;
         let (table, report) = site.fixture.build();
         let served = ["a.test", "www.a.test", "x.b.test", "c.test"].map(|host| {
             let key = table.listeners[&443].tls.as_ref().unwrap().select(host, &schemes).unwrap();
@@ -61,4 +61,111 @@ async fn a_certificate_is_chosen_by_its_own_names() {
             ["default", "one", "wild"].map(|name| (["app", name].map(str::to_owned), 1_893_456_000))
         );
     }
+}
+
+#[tokio::test]
+async fn what_a_secret_or_config_map_lacks_is_handled_as_by_nginx() {
+    const PASSWORD: &str = "auth-type: basic, auth-secret: users";
+    let mut site = site(true).await;
+    site.secret("users", "auth", "old:\nme:{PLAIN}x\nold:{PLAIN}x");
+    assert_eq!(site.ingress("web", "/ Prefix a", PASSWORD), "InvalidAnnotation");
+    // The credentials are me:x, old:x and old with an empty password.
+    site.expect(&[
+        ("/ authorization: Basic bWU6eA==", "a /"),
+        ("/ authorization: Basic b2xkOng=", "401"),
+        ("/ authorization: Basic b2xkOg==", "401"),
+    ])
+    .await;
+    assert_eq!(site.get("/", &[]).await.body, "401 Authorization Required: unauthorized\n");
+    assert_eq!(site.get("/", &["host: other.test"]).await.body, "404 Not Found: no route\n");
+
+    site.ingress("web", "/ Prefix a", "custom-headers: headers");
+    assert!(site.get("/", &[]).await.body.starts_with(b"503 Service Temporarily Unavailable: "));
+    site.config_map("headers", "X-Frame-Options", "DENY");
+    site.serve();
+    assert_eq!(site.get("/", &[]).await.header("x-frame-options"), "DENY");
+
+    site.fixture.cache.settings.all_nginx_defaults = false;
+    site.ingress("web", "/ Prefix a", PASSWORD);
+    assert!(site.get("/", &[]).await.body.starts_with(b"unsupported configuration: "));
+}
+
+#[tokio::test]
+async fn a_certificate_may_be_in_a_secret_of_any_type() {
+    let mut site = site(true).await;
+    let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+    let data = [("tls.crt", made.cert.pem()), ("tls.key", made.signing_key.serialize_pem())];
+    let content = Content::of_data(data.map(|(key, pem)| (key.to_owned(), pem.into_bytes())).into());
+    let referent = Referent::Secret(client::Key::new("app", "opaque"));
+    let mut object = annotated("web", "/ Prefix a", "");
+    object["spec"]["tls"] = json!([{"secretName": "opaque", "hosts": ["a.test"]}]);
+
+    site.fixture.cluster.referenced.insert(referent.clone(), Err("not found".to_owned()));
+    assert_eq!(site.apply(&object), "InvalidCertificate");
+    site.fixture.cluster.referenced.insert(referent.clone(), Ok(content));
+    assert_eq!(site.apply(&object), "");
+
+    let (table, report) = site.fixture.build();
+    let schemes = process::tls::provider().signature_verification_algorithms.supported_schemes();
+    let served = table.listeners[&443].tls.as_ref().unwrap().select("a.test", &schemes).unwrap();
+    assert_eq!(served.cert[0], *made.cert.der());
+    assert_eq!(report.referents[&referent], ["tls.crt", "tls.key"].into());
+    assert_eq!(report.expiries.len(), 1);
+}
+
+#[tokio::test]
+async fn a_redirect_is_spelled_as_by_nginx() {
+    let mut site = site(true).await;
+    for (annotations, target, location) in [
+        ("force-ssl-redirect: true", "/", "https://a.test"),
+        ("force-ssl-redirect: true", "/?q", "https://a.test/?q"),
+        ("force-ssl-redirect: true, preserve-trailing-slash: true", "/", "https://a.test/"),
+        ("permanent-redirect: /new", "/", "http://a.test/new"),
+        ("permanent-redirect: /new, relative-redirects: true", "/", "/new"),
+        ("configuration-snippet: return 301 /new;, relative-redirects: true", "/", "/new"),
+    ] {
+        assert_eq!(site.ingress("web", "/ Prefix a", annotations), "");
+        assert_eq!(site.get(target, &[]).await.header("location"), location, "{annotations}");
+    }
+}
+
+#[tokio::test]
+async fn a_load_balancer_that_ends_tls_names_its_port() {
+    let balancers = vec!["127.0.0.1/32".parse().unwrap()];
+    let mut site = Site::with(Fixture::new(), |options| options.proxy_protocol_from = balancers).await;
+    site.class("windlass.dev/defaults: ingress-nginx");
+    site.fixture.cache.settings.all_nginx_defaults = true;
+    site.ingress("web", "/ Prefix a", "force-ssl-redirect: true, app-root: /x");
+
+    site.preamble = "PROXY TCP4 192.0.2.1 192.0.2.2 7 80\r\n";
+    site.expect(&[("/x", "308 https://a.test/x")]).await;
+
+    site.preamble = "PROXY TCP4 192.0.2.1 192.0.2.2 7 443\r\n";
+    site.expect(&[("/", "302 https://a.test/x")]).await;
+    let reply = site.get("/x", &["x-forwarded-for: 10.0.0.1", "x-original-forwarded-host: b.test"]).await;
+    for (name, expected) in [
+        ("x-forwarded-port", "443"),
+        ("x-forwarded-proto", "https"),
+        ("x-forwarded-for", "192.0.2.1"),
+        ("x-original-forwarded-for", "10.0.0.1"),
+        ("x-original-forwarded-host", ""),
+        ("forwarded", ""),
+    ] {
+        assert_eq!(reply.header(&format!("got-{name}")), expected, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_read_timeout_ends_a_silent_grpc_call() {
+    let mut site = site(true).await;
+    site.ingress("web", "/ Prefix a", "backend-protocol: GRPC, proxy-read-timeout: 1");
+    let stream = TokioIo::new(TcpStream::connect(site.address()).await.unwrap());
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+
+    let call =
+        Request::post("http://a.test/").header("content-type", "application/grpc").header("a-status", "hang");
+    let response = sender.send_request(call.body(Full::<Bytes>::default()).unwrap()).await.unwrap();
+    assert_eq!(response.headers()["grpc-message"], "backend timeout");
 }

@@ -22,6 +22,8 @@ async fn the_default_backend_renders_the_listed_errors() {
             ["seen", "got-x-code", "got-x-original-uri", "got-x-service-name"].map(|name| reply.header(name));
         assert_eq!(format!("{} {}", reply.status, seen.join(" ")).trim(), expected, "{more}");
     }
+    assert_eq!(site.ingress("web", "/ Prefix missing", PAGES), "InvalidBackend");
+    assert_eq!(site.get("/", &[]).await.header("got-x-service-name"), "missing");
     site.ingress("web", "/ Prefix a", "default-backend: idle, custom-http-errors: 404");
     site.expect(&[("/ a-status: 404", "404")]).await;
 }
