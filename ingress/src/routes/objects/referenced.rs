@@ -62,6 +62,21 @@ pub(crate) struct Data<T> {
     pub data: BTreeMap<String, T>,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ConfigMap {
+    data: BTreeMap<String, String>,
+    binary_data: BTreeMap<String, ByteString>,
+}
+
+impl ConfigMap {
+    /// kubectl puts a file in DER form into `binaryData`. A revocation list must not be overlooked there.
+    fn into_data(mut self) -> BTreeMap<String, Vec<u8>> {
+        let crl = self.binary_data.remove_entry(CRL_KEY).map(|(key, ByteString(value))| (key, value));
+        self.data.into_iter().map(|(key, value)| (key, value.into_bytes())).chain(crl).collect()
+    }
+}
+
 impl Content {
     pub(crate) fn of_data(data: BTreeMap<String, Vec<u8>>) -> Self {
         Self { data, ..Self::default() }
@@ -76,9 +91,7 @@ impl Content {
         let data: Result<BTreeMap<_, _>, _> = match referent {
             Referent::Secret(_) => serde_json::from_slice(json)
                 .map(|Data { data }| data.into_iter().map(|(key, ByteString(value))| (key, value)).collect()),
-            _ => serde_json::from_slice(json).map(|Data::<String> { data }| {
-                data.into_iter().map(|(key, value)| (key, value.into_bytes())).collect()
-            }),
+            _ => serde_json::from_slice(json).map(ConfigMap::into_data),
         };
         let data = data.map_err(|_| "cannot be decoded")?;
         if data.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MAX_DATA_BYTES {
@@ -124,5 +137,26 @@ impl Content {
             Ok(Arc::new(Htpasswd::parse(&String::from_utf8_lossy(&text))))
         };
         self.users[usize::from(is_map)].get_or_init(parse).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_revocation_list_in_binary_data_is_not_ignored() {
+        let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
+        let authority = |binary_data| {
+            let json = json!({"data": {"ca.crt": ca}, "binaryData": binary_data}).to_string();
+            let referent = Referent::ConfigMap(Key::new("app", "ca"));
+            Content::of_object(&referent, json.as_bytes()).unwrap().authority()
+        };
+
+        assert!(authority(json!({"other": "MIA="})).is_ok());
+        let error = authority(json!({"ca.crl": "MIA="})).unwrap_err();
+        assert!(error.contains("ca.crl: has no list"), "{error}");
     }
 }
