@@ -55,9 +55,16 @@ pub(in crate::devices) struct Drivers(Mutex<HashMap<String, Driver>>);
 #[derive(Default)]
 struct Driver {
     /// The newest last; there are two during a rolling update. Dropping a guard ends the health watch.
-    instances: Vec<(Plugin, DropGuard)>,
+    instances: Vec<(Instance, DropGuard)>,
     /// By pool and device.
     health: HashMap<(String, String), Report>,
+}
+
+#[derive(Clone)]
+struct Instance {
+    plugin: Plugin,
+    /// Carries all calls and the health watch, since a driver behind a proxy may accept only a few connections.
+    channel: Channel,
 }
 
 struct Report {
@@ -70,20 +77,20 @@ struct Report {
 impl Drivers {
     /// A channel to the newest instance of the driver that listens.
     pub(super) async fn connect(&self, name: &str) -> Result<MapRequest<Channel, Adapter>, String> {
-        let plugin =
+        let Instance { plugin, channel } =
             self.live_instance(name).await.ok_or_else(|| format!("DRA driver {name} is not registered"))?;
         let has_v1 = plugin.versions.iter().any(|service| service == V1);
         let adapter: Adapter = if has_v1 { std::convert::identity } else { to_v1beta1 };
-        Ok(MapRequest::new(grpc::connect(&plugin.endpoint), adapter))
+        Ok(MapRequest::new(channel, adapter))
     }
 
     /// The newest instance of the driver that accepts connections: a killed driver leaves its sockets behind.
-    async fn live_instance(&self, name: &str) -> Option<Plugin> {
-        let plugins: Vec<_> =
-            self.0.lock().get(name)?.instances.iter().map(|(plugin, _)| plugin.clone()).collect();
-        for plugin in plugins.into_iter().rev() {
-            if UnixStream::connect(&plugin.endpoint).await.is_ok() {
-                return Some(plugin);
+    async fn live_instance(&self, name: &str) -> Option<Instance> {
+        let instances: Vec<_> =
+            self.0.lock().get(name)?.instances.iter().map(|(instance, _)| instance.clone()).collect();
+        for instance in instances.into_iter().rev() {
+            if UnixStream::connect(&instance.plugin.endpoint).await.is_ok() {
+                return Some(instance);
             }
         }
         None
@@ -155,12 +162,12 @@ impl Handler for DraDrivers {
                 ));
             }
             info!(driver = name, socket = %socket.display(), "DRA driver registered");
+            let instance = Instance { plugin: plugin.clone(), channel: grpc::connect(socket) };
             let ended = CancellationToken::new();
             self.change_driver(name, |driver| {
-                driver.instances.push((plugin.clone(), ended.clone().drop_guard()));
+                driver.instances.push((instance.clone(), ended.clone().drop_guard()));
             });
-            let has_health_v1 = services.iter().any(|service| service == HEALTH_V1);
-            let watch = self.clone().watch_health(name.clone(), socket.clone(), has_health_v1);
+            let watch = self.clone().watch_health(name.clone(), instance);
             self.0.drain.spawn_until_drain("DRA health", async move {
                 ended.run_until_cancelled(watch).await;
             });
@@ -174,7 +181,7 @@ impl Handler for DraDrivers {
         Box::pin(async move {
             let Plugin { name, endpoint: socket, .. } = plugin;
             info!(driver = name, socket = %socket.display(), "DRA driver deregistered");
-            self.change_driver(name, |driver| driver.instances.retain(|(own, _)| own != plugin));
+            self.change_driver(name, |driver| driver.instances.retain(|(own, _)| own.plugin != *plugin));
             if self.0.drivers.drop_reports(name, |report| report.source == *socket) {
                 self.0.wake_pods_with_claims();
             }
@@ -250,10 +257,12 @@ impl DraDrivers {
         Ok(())
     }
 
-    async fn watch_health(self, name: String, socket: PathBuf, has_v1: bool) {
+    async fn watch_health(self, name: String, instance: Instance) {
+        let Plugin { endpoint: socket, versions: services, .. } = instance.plugin;
+        let has_v1 = services.iter().any(|service| service == HEALTH_V1);
         loop {
             let watch = async {
-                let (channel, request) = (grpc::connect(&socket), NodeWatchResourcesRequest {});
+                let (channel, request) = (instance.channel.clone(), NodeWatchResourcesRequest {});
                 let response = if has_v1 {
                     HealthV1Client::new(channel).node_watch_resources(request).await
                 } else {

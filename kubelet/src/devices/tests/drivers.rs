@@ -11,6 +11,7 @@ use proto::dra::*;
 use proto::dra_health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};
 use proto::dra_health::*;
 use proto::pod_resources::ListPodResourcesRequest;
+use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Response, Status};
 
 use super::*;
@@ -28,6 +29,8 @@ struct State {
     slices: Vec<ResourceSlice>,
     calls: Vec<String>,
     error: &'static str,
+    /// The connection of each call.
+    connections: Vec<UdsConnectInfo>,
 }
 
 impl crate::devices::dra::Api for FakeDriver {
@@ -51,6 +54,7 @@ impl DraPlugin for FakeDriver {
         &self,
         request: Request<NodePrepareResourcesRequest>,
     ) -> Reply<NodePrepareResourcesResponse> {
+        self.record_connection(&request);
         let devices = [("one", "x"), ("two", "y")].map(|(request, name)| Device {
             request_names: vec![request.to_owned()],
             pool_name: "pool".to_owned(),
@@ -69,6 +73,7 @@ impl DraPlugin for FakeDriver {
         &self,
         request: Request<NodeUnprepareResourcesRequest>,
     ) -> Reply<NodeUnprepareResourcesResponse> {
+        self.record_connection(&request);
         let result = |error| NodeUnprepareResourceResponse { error };
         Ok(NodeUnprepareResourcesResponse {
             claims: self.respond("unprepare", request.into_inner().claims, result),
@@ -83,8 +88,9 @@ impl DraResourceHealth for FakeDriver {
 
     async fn node_watch_resources(
         &self,
-        _: Request<NodeWatchResourcesRequest>,
+        request: Request<NodeWatchResourcesRequest>,
     ) -> Reply<Self::NodeWatchResourcesStream> {
+        self.record_connection(&request);
         let devices = vec![DeviceHealth {
             device: Some(DeviceIdentifier { pool_name: "pool".to_owned(), device_name: "y".to_owned() }),
             health: HealthStatus::Unhealthy.into(),
@@ -103,6 +109,10 @@ impl FakeDriver {
         let mut state = self.0.lock();
         state.calls.extend(claims.iter().map(|claim| format!("{call} {}", claim.uid)));
         claims.into_iter().map(|claim| (claim.uid, result(state.error.to_owned()))).collect()
+    }
+
+    fn record_connection<T>(&self, request: &Request<T>) {
+        self.0.lock().connections.extend(request.extensions().get::<UdsConnectInfo>().cloned());
     }
 
     fn calls(&self) -> Vec<String> {
@@ -178,6 +188,24 @@ async fn a_shared_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     devices.release("q").await.unwrap();
     assert_eq!(world.calls(), ["unprepare u1"]);
     assert!(devices.pods().is_empty());
+}
+
+#[tokio::test]
+async fn calls_share_the_connection_of_the_health_watch() {
+    let host = Host::new();
+    let driver = FakeDriver::default();
+    let devices = driver.kubelet(&host, "1").await;
+    let _server = driver.serve(&host);
+    registered(&devices).await;
+
+    driver.allocate("u1", "", &["p"]);
+    devices.prepare(&claimant(&host, "p", "resourceClaimName")).await.unwrap();
+    devices.release("p").await.unwrap();
+
+    // The server allocates a peer's address once for each connection.
+    let state = driver.0.lock();
+    let peers: Vec<_> = state.connections.iter().flat_map(|info| &info.peer_addr).map(Arc::as_ptr).collect();
+    assert_eq!(peers, [peers[0]; 3]);
 }
 
 #[tokio::test]
