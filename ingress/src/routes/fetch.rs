@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use process::Drain;
 use tokio::time::sleep;
 
-use super::objects::referenced::{Content, Referent, UNREADABLE};
+use super::objects::referenced::{Content, NOT_FOUND, Referent, UNREADABLE};
 use super::state::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ async fn fetch(referent: &Referent, client: &Client) -> Result<Result<Content, S
     };
     match client.get(&target.in_namespace(&key.namespace).named(&key.name)).await {
         Ok(json) => Ok(Content::of_object(referent, &json)),
-        Err(error) if error.is_not_found() => Ok(Err("not found".to_owned())),
+        Err(error) if error.is_not_found() => Ok(Err(NOT_FOUND.to_owned())),
         Err(error) => Err(format!("{UNREADABLE}: {error}")),
     }
 }

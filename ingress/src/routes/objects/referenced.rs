@@ -19,6 +19,8 @@ const MAX_CHAIN_BYTES: usize = 128 << 10;
 pub(crate) const ALL_KEYS: &str = "*";
 /// The key of the revocation lists. A copy that was made for them has it, if only empty.
 pub(crate) const CRL_KEY: &str = "ca.crl";
+/// The error of a referent that does not exist.
+pub(crate) const NOT_FOUND: &str = "not found";
 /// Starts the error of a referent that may well exist.
 pub(crate) const UNREADABLE: &str = "cannot be read";
 

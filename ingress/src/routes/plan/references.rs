@@ -8,7 +8,7 @@ use client::Key;
 
 use super::backends::{self, Unresolved};
 use crate::routes::cluster::Cluster;
-use crate::routes::objects::referenced::{CRL_KEY, Content, Referent};
+use crate::routes::objects::referenced::{CRL_KEY, Content, NOT_FOUND, Referent};
 use crate::table::{Authority, Certificate};
 
 const MAX_PER_NAMESPACE: usize = 128;
@@ -84,8 +84,8 @@ impl References {
         let budget = format!("{}/certificates", key.namespace);
         match self.get(cluster, &budget, Referent::Secret(key.clone()), &["tls.crt", "tls.key"]) {
             Ok(content) => content.certificate().clone().map_err(|reason| Unresolved::BadSecret(key, reason)),
-            Err(error) if error.ends_with(PENDING) => Err(Unresolved::BadSecret(key, error)),
-            Err(_) => Err(Unresolved::NoSecret(key)),
+            Err(error) if error.ends_with(NOT_FOUND) => Err(Unresolved::NoSecret(key)),
+            Err(error) => Err(Unresolved::BadSecret(key, error)),
         }
     }
 

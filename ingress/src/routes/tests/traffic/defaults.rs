@@ -100,8 +100,12 @@ async fn a_certificate_may_be_in_a_secret_of_any_type() {
     let mut object = annotated("web", "/ Prefix a", "");
     object["spec"]["tls"] = json!([{"secretName": "opaque", "hosts": ["a.test"]}]);
 
-    site.fixture.cluster.referenced.insert(referent.clone(), Err("not found".to_owned()));
-    assert_eq!(site.apply(&object), "InvalidCertificate");
+    for cause in ["not found", "cannot be read: forbidden", "has more than 262144 bytes of data"] {
+        site.fixture.cluster.referenced.insert(referent.clone(), Err(cause.to_owned()));
+        assert_eq!(site.apply(&object), "InvalidCertificate");
+        let message = site.serve().warnings.remove(0).message;
+        assert!(message.contains(cause), "{message}");
+    }
     site.fixture.cluster.referenced.insert(referent.clone(), Ok(content));
     assert_eq!(site.apply(&object), "");
 
