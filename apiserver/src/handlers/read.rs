@@ -121,6 +121,13 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         _ => String::new(),
     };
     let remaining = Some(remaining).filter(|count| *count > 0 && !selection.is_filter());
+
+    if !request.is_metadata_only {
+        match cacher.load_elided(&cache, &mut found, revision).await {
+            Err(Error::Expired(_)) => return Err(expired(&start, &selection.scope)),
+            loaded => loaded?,
+        }
+    }
     warn_of_unlisted(scheme, request, &found);
     let objects =
         if request.as_stored { found } else { versions::serve_all(scheme, resource, found).await? };

@@ -21,7 +21,7 @@ use crate::metrics::GaugeGuard;
 use crate::offload;
 use crate::request::Request;
 use crate::scheme::{Scheme, versions};
-use crate::storage::{Cacher, Caches, Event, Object, WatchEvent, Watcher};
+use crate::storage::{Cache, Cacher, Caches, Event, Object, WatchEvent, Watcher};
 
 /// A watch that asks for bookmarks gets one this often, and one shortly before its end.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ pub(super) async fn watch(
     let sends_initial_events = request.query.boolean("sendInitialEvents");
     let bookmarks = request.query.boolean("allowWatchBookmarks").unwrap_or_default();
     let from = minimum.unwrap_or(0);
-    let (initial, watcher) = if sends_initial_events == Some(true)
+    let (mut initial, watcher) = if sends_initial_events == Some(true)
         || (from == 0 && sends_initial_events.is_none())
     {
         if let Some(at) = cacher.list_revision(&selection, minimum).await? {
@@ -72,6 +72,11 @@ pub(super) async fn watch(
         (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))
     };
     cache.check_readable(&request.namespace, &request.name)?;
+    if !request.is_metadata_only {
+        let revision = watcher.as_ref().map_or_else(|expired| *expired, Watcher::revision);
+        cacher.load_elided(&cache, &mut initial, revision).await.map_err(Error::retry_watch)?;
+    }
+
     let min_timeout = watches.min_timeout;
     let random = || min_timeout + rand::rng().random_range(0..=min_timeout);
     let seconds = request
@@ -90,8 +95,10 @@ pub(super) async fn watch(
     Ok(Reply::Watch(Box::new(Stream {
         scheme: scheme.clone(),
         cacher: cacher.clone(),
+        cache,
         resource: request.resource.clone(),
         as_stored: request.as_stored,
+        is_metadata_only: request.is_metadata_only,
         initial: Some(initial),
         ends_initial: sends_initial_events == Some(true) && bookmarks,
         pending: Vec::new(),
@@ -126,8 +133,10 @@ const MAX_TIMEOUT_SECONDS: u64 = 31_536_000;
 pub(crate) struct Stream {
     scheme: Arc<Scheme>,
     cacher: Arc<Cacher>,
+    cache: Arc<Cache>,
     pub(crate) resource: Arc<Resource>,
     as_stored: bool,
+    is_metadata_only: bool,
     initial: Option<Vec<Arc<Object>>>,
     ends_initial: bool,
     /// Events taken from the cache, but not yet converted.
@@ -310,7 +319,15 @@ impl Stream {
         } else {
             watcher.selection().watch_event(event)
         };
-        let Some(seen) = seen else { return Ok(None) };
+        let Some(mut seen) = seen else { return Ok(None) };
+
+        if !self.is_metadata_only {
+            let (WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object)) =
+                &mut seen;
+            // A deleted object was current until the revision of its event.
+            let revision = object.revision - 1;
+            self.cacher.load_elided(&self.cache, std::slice::from_mut(object), revision).await?;
+        }
         if self.skips_conversion() {
             return Ok(Some(StreamEvent::Object(seen)));
         }

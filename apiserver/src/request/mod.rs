@@ -87,6 +87,8 @@ pub(crate) struct Request {
     pub(crate) query: Query,
     /// Whether reads of built-in kinds return the storage version, from which tables and metadata are made.
     pub(crate) as_stored: bool,
+    /// Whether a list or a watch sends only metadata, and so needs no elided data.
+    pub(crate) is_metadata_only: bool,
     pub(crate) options: Options,
     /// The media type of the body, without parameters.
     pub(crate) content_type: String,
@@ -114,6 +116,7 @@ impl Request {
             user: Arc::new(User::system()),
             query: Query::default(),
             as_stored: false,
+            is_metadata_only: false,
             options: Options { field_manager: "kube-apiserver".to_owned(), ..Options::default() },
             content_type: "application/json".to_owned(),
             body: body.to_string().into(),

@@ -11,6 +11,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tracing::error;
 
 use super::contents::{Contents, Objects, Undo, Unreadable};
+use super::elision::{self, Recent};
 use super::encryption::DynamicEncryption;
 use super::history::Gap;
 use super::node_index::{NodeIndex, is_indexed_by_node};
@@ -56,6 +57,7 @@ pub(crate) struct Cache {
     pub(super) prefix: String,
     encryption: Arc<DynamicEncryption>,
     contents: RwLock<Contents>,
+    pub(super) recent: parking_lot::Mutex<Recent>,
     /// The number of the next event.
     next_event: watch::Sender<u64>,
     /// Wakes the watchers that have no topic.
@@ -78,6 +80,7 @@ impl Cache {
             prefix,
             encryption,
             contents: RwLock::new(contents),
+            recent: Default::default(),
             next_event: watch::Sender::new(0),
             notifier: Arc::default(),
             ready: watch::Sender::new(false),
@@ -88,8 +91,13 @@ impl Cache {
         }
     }
 
-    /// One object; `namespace` is empty for cluster-scoped ones.
+    /// One whole object; `namespace` is empty for cluster-scoped ones. `None` also for a Secret whose data is elided.
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        elision::whole(&self.get_elided(namespace, name)?)
+    }
+
+    /// One object as the cache holds it, for [`super::Cacher::load_elided`].
+    pub(crate) fn get_elided(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
         let contents = self.contents.read();
         if namespace.is_empty() {
             return contents.objects.get(name).cloned();
@@ -102,7 +110,7 @@ impl Cache {
         self.contents.read().objects.len()
     }
 
-    /// All objects, or those of one namespace.
+    /// All objects, or those of one namespace. The data of Secrets may be elided.
     pub(crate) fn list(&self, namespace: &str) -> Vec<Arc<Object>> {
         let scope = Scope::namespace(namespace);
         let contents = self.contents.read();
@@ -337,12 +345,12 @@ impl Cache {
         std::str::from_utf8(&record.key).ok()?.strip_prefix(&self.prefix)
     }
 
-    /// The object of a record; `None` if it cannot be read.
+    /// The object of a record, as the cache holds it; `None` if it cannot be read.
     fn read(&self, key: &str, record: &KeyValue) -> Option<Arc<Object>> {
         self.open(key, record)
             .inspect_err(|why| error!(prefix = self.prefix, key, error = %why, "cannot decrypt or decode a stored object"))
             .ok()
-            .map(Arc::new)
+            .map(|object| self.elide(Arc::new(object)))
     }
 
     /// Fetches the KMS seed that [`Cache::open`] needs for a record, if any.

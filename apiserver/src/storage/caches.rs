@@ -78,7 +78,12 @@ impl Caches {
         let cache = self.of(group, plural).await?;
         let cacher = self.cacher(&cache.resource);
         let at = cacher.wait_or_delegate(None, SHORT_WAIT).await?;
-        Box::pin(cacher.list(&cache, &Selection::of(&cache.resource, namespace), at)).await
+        let revision = at.unwrap_or_else(|| cacher.applied());
+
+        let mut objects =
+            Box::pin(cacher.list(&cache, &Selection::of(&cache.resource, namespace), at)).await?;
+        cacher.load_elided(&cache, &mut objects, revision).await?;
+        Ok(objects)
     }
 
     /// The filled cache of a built-in resource, failing if any object is unreadable. For policies, of which none may be
@@ -120,7 +125,8 @@ impl Caches {
 
     /// The size of an object, if its cache is in use.
     pub(crate) fn size(&self, resource: &Resource, namespace: &str, name: &str) -> usize {
-        self.peek(resource, namespace, name).map_or(0, |object| object.size())
+        let cache = self.cacher(resource).existing(resource);
+        cache.and_then(|cache| cache.get_elided(namespace, name)).map_or(0, |object| object.size())
     }
 
     /// An object, possibly stale, if its cache is in use.

@@ -8,6 +8,7 @@ use tokio::sync::Semaphore;
 
 use super::cache::{Cache, Page};
 use super::cacher::{Cacher, MAX_REVISION_WAIT, too_large};
+use super::elision;
 use super::fill::Pages;
 use super::kv::{KvError, range_end};
 use super::object::Object;
@@ -19,7 +20,7 @@ use crate::offload;
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(100);
 const MAX_STORE_PAGE: usize = 500;
 /// Pages read from the stores at once. When all kubelets list together, most so queue until the cache has caught up.
-static STORE_PAGES: Semaphore = Semaphore::const_new(4);
+pub(super) static STORE_PAGES: Semaphore = Semaphore::const_new(4);
 
 impl Cacher {
     /// Reads an object as of revision `minimum` or later; `None` is a consistent read.
@@ -37,9 +38,12 @@ impl Cacher {
         {
             return Ok(self.store.get(resource, namespace, name).await?.map(Arc::new));
         }
-        match cache.get(namespace, name) {
-            None => cache.check_readable(namespace, name).map(|()| None),
-            found => Ok(found),
+        let Some(cached) = cache.get_elided(namespace, name) else {
+            return cache.check_readable(namespace, name).map(|()| None);
+        };
+        match elision::whole(&cached) {
+            None => Ok(self.store.get(resource, namespace, name).await?.map(Arc::new)),
+            whole => Ok(whole),
         }
     }
 

@@ -12,6 +12,7 @@ mod connection;
 mod contents;
 mod corrupt;
 mod delegator;
+mod elision;
 mod encoding_cache;
 mod encryption;
 mod fill;

@@ -17,6 +17,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
+use super::elision::Elided;
 use super::encoding_cache::EncodingSlot;
 
 const HEAD: &[u8] = br#"{"type":"MODIFIED","object":"#;
@@ -39,6 +40,8 @@ pub(crate) struct Object {
     pub(crate) protobuf: EncodingSlot,
     /// The protobuf encoding of its `meta.k8s.io/v1` `PartialObjectMetadata`.
     pub(crate) metadata_protobuf: EncodingSlot,
+    /// Set if the text lacks a Secret's `data`.
+    pub(super) elided: Option<Arc<Elided>>,
     /// The [`api::Schema::revision`] under which a custom resource is known to need no pruning or defaulting.
     fits: AtomicI64,
     line: Bytes,
@@ -99,7 +102,8 @@ impl Object {
         let _ = write!(line, "{revision}");
         line.extend_from_slice(&json[end..]);
         let fits = self.fits.load(Ordering::Relaxed).into();
-        Self { fits, ..Self::new(self.namespace.clone(), self.name.clone(), revision, line.into()) }
+        let elided = self.elided.clone();
+        Self { fits, elided, ..Self::new(self.namespace.clone(), self.name.clone(), revision, line.into()) }
     }
 
     /// Whether the text is known to be what a reader of `resource` gets.
@@ -153,9 +157,9 @@ impl Object {
         api::group_version(&api::decode::type_of(&self.json()).0).version
     }
 
-    /// The size of the JSON in bytes.
+    /// The size of the JSON in bytes, with any elided data.
     pub(crate) fn size(&self) -> usize {
-        self.line.len()
+        self.elided.as_ref().map_or(self.line.len(), |elided| elided.size)
     }
 
     /// The JSON after kind and apiVersion, without the opening brace: lists of built-in kinds leave them out.
@@ -224,13 +228,13 @@ impl Object {
 
     /// The bytes that [`Object::labels`] parses, or a share of those that it skips.
     pub(crate) fn labels_cost(&self) -> usize {
-        if self.labels.get().is_some() { 0 } else { self.size() / 4 }
+        if self.labels.get().is_some() { 0 } else { self.line.len() / 4 }
     }
 
     /// The bytes that [`Object::fields`] parses.
     pub(super) fn fields_cost(&self, selectable: &Arc<[String]>) -> usize {
         let kept = self.fields.get().filter(|kept| kept.selectable == *selectable);
-        kept.map_or(self.size(), |kept| kept.object.len())
+        kept.map_or(self.line.len(), |kept| kept.object.len())
     }
 
     /// The object's labels, parsed once.

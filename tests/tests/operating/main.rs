@@ -19,6 +19,7 @@ mod guards;
 mod hostile;
 mod identity;
 mod lagging_cache;
+mod large_secrets;
 mod limits;
 mod migration;
 mod operator;

@@ -58,8 +58,10 @@ impl Source {
         let cache = context.caches.cache(&context.scheme.stored(resource)).await?;
         let name = reference.name.as_deref().filter(|name| !name.is_empty());
         cache.check_readable(namespace, name.unwrap_or_default())?;
-        let found = match (name, &reference.selector) {
-            (Some(name), _) => cache.get(namespace, name).into_iter().collect(),
+        let cacher = context.caches.cacher(resource);
+        let revision = cacher.applied();
+        let mut found: Vec<_> = match (name, &reference.selector) {
+            (Some(name), _) => cache.get_elided(namespace, name).into_iter().collect(),
             (None, Some(selector)) => {
                 let selector = match Labels::from_object(selector) {
                     Ok(selector) => selector,
@@ -74,6 +76,7 @@ impl Source {
         if found.is_empty() && reference.parameter_not_found_action.as_deref() == Some("Deny") {
             return problem("no params found for policy binding with `Deny` parameterNotFoundAction");
         }
+        cacher.load_elided(&cache, &mut found, revision).await?;
         let found = versions::serve_all(&context.scheme, resource, found).await?;
         offload::charge(total_size(&found)).await;
         Ok(Ok(found.iter().map(|object| object.value()).collect()))

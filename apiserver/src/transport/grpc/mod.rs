@@ -121,6 +121,7 @@ impl Layers {
                 options: query.options(verb, agent, &content_type, &body)?,
                 query,
                 as_stored: false,
+                is_metadata_only: View::of(headers, &access) == View::Metadata,
                 content_type,
                 body,
                 blanks: Default::default(),

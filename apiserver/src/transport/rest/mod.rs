@@ -221,6 +221,8 @@ async fn dispatch(
         user: Arc::new(user),
         query: query.clone(),
         as_stored: negotiated.view != View::Whole && !is_custom(&resource),
+        is_metadata_only: matches!(verb, Verb::List | Verb::Watch)
+            && matches!(negotiated.view, View::Metadata(_)),
         options: query.options(verb, agent, &content_type, &body)?,
         content_type,
         body,
