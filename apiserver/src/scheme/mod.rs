@@ -1,6 +1,7 @@
 //! The served resources (upstream's `runtime.Scheme` and `RESTMapper`): built-in kinds, CRDs and aggregated APIs, and
 //! the conversion between their versions.
 
+mod custom_resources;
 pub(crate) mod runtime_config;
 pub(crate) mod versions;
 
@@ -11,7 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use api::{Gate, Resource, Schema};
 use arc_swap::ArcSwap;
+use parking_lot::RwLock;
 
+use self::custom_resources::CustomResources;
 use self::versions::Conversion;
 use crate::aggregator::Delegate;
 use crate::egress::Egress;
@@ -61,9 +64,9 @@ impl Crd {
 pub(crate) struct Scheme {
     /// The built-in resources that `--runtime-config` leaves on, in discovery order.
     pub(crate) enabled: Vec<Arc<Resource>>,
-    /// Built-in and custom resources are keyed by their plural.
+    /// Keyed by plural.
     builtin: HashMap<String, Vec<Arc<Resource>>>,
-    custom: ArcSwap<HashMap<String, Vec<Custom>>>,
+    custom: RwLock<CustomResources>,
     delegates: ArcSwap<Vec<Arc<Delegate>>>,
     generation: AtomicU64,
     /// Reaches conversion webhooks.
@@ -74,11 +77,15 @@ pub(crate) struct Scheme {
 impl Scheme {
     /// A scheme with the `enabled` built-in kinds, and optionally `metrics.k8s.io`.
     pub(crate) fn new(enabled: Vec<Arc<Resource>>, resource_metrics: bool, egress: Arc<Egress>) -> Self {
-        let builtin = by_plural(enabled.clone(), |resource| resource);
+        let mut builtin = HashMap::<_, Vec<_>>::new();
+        for resource in &enabled {
+            builtin.entry(resource.plural.clone()).or_default().push(resource.clone());
+        }
+
         Self {
             enabled,
             builtin,
-            custom: ArcSwap::default(),
+            custom: RwLock::default(),
             delegates: ArcSwap::default(),
             generation: AtomicU64::new(0),
             egress,
@@ -89,8 +96,15 @@ impl Scheme {
     /// The resource with that group, version and plural name.
     pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Resource>> {
         let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.version == version;
-        let custom =
-            || self.custom.load().get(plural)?.iter().map(|custom| &custom.resource).find(is_it).cloned();
+        let custom = || {
+            self.custom
+                .read()
+                .versions(group, plural)
+                .iter()
+                .map(|custom| &custom.resource)
+                .find(is_it)
+                .cloned()
+        };
         self.builtin.get(plural).and_then(|candidates| candidates.iter().find(is_it)).cloned().or_else(custom)
     }
 
@@ -98,17 +112,15 @@ impl Scheme {
     fn with_custom<T>(&self, resource: &Resource, pick: impl FnOnce(&Custom) -> T) -> Option<T> {
         // Built-in kinds skip the lookup.
         resource.schema.source.as_ref()?;
-        let is_it =
-            |it: &&Custom| it.resource.group == resource.group && it.resource.version == resource.version;
-        self.custom.load().get(&resource.plural)?.iter().find(is_it).map(pick)
+        let is_it = |it: &&Custom| it.resource.version == resource.version;
+        self.custom.read().versions(&resource.group, &resource.plural).iter().find(is_it).map(pick)
     }
 
     /// All served versions of a kind, such as `Deployment`.
     pub(crate) fn of_kind(&self, group: &str, kind: &str) -> Vec<Arc<Resource>> {
-        let custom = self.custom();
-        let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.kind == kind;
-        let builtin = api::builtin().iter().filter(is_it).filter(|resource| has_gate_on(resource));
-        builtin.chain(custom.iter().filter(is_it)).cloned().collect()
+        let is_it = |resource: &Arc<Resource>| resource.group == group && resource.kind == kind;
+        let builtin = api::builtin().iter().filter(|resource| is_it(resource) && has_gate_on(resource));
+        builtin.cloned().chain(self.custom_of(group, is_it)).collect()
     }
 
     /// The storage version of a resource.
@@ -151,7 +163,7 @@ impl Scheme {
             && group == resource_metrics::GROUP
             && resource_metrics::versions().contains(&version)
             && !self.delegates.load().iter().any(|one| one.group == group)
-            && !self.custom.load().values().flatten().any(|one| one.resource.group == group)
+            && self.custom.read().of_group(group).next().is_none()
     }
 
     /// The versions of the built-in `metrics.k8s.io` that are served.
@@ -164,8 +176,11 @@ impl Scheme {
     fn crd(&self, resource: &Resource) -> Option<Arc<Crd>> {
         resource.schema.source.as_ref()?;
         // Any version knows it: this one may not be served, or not any more.
-        let is_same_group = |it: &&Custom| it.resource.group == resource.group;
-        self.custom.load().get(&resource.plural)?.iter().find(is_same_group).map(|custom| custom.crd.clone())
+        self.custom
+            .read()
+            .versions(&resource.group, &resource.plural)
+            .first()
+            .map(|custom| custom.crd.clone())
     }
 
     /// Whether a resource's CRD had a change before `revision` that this server is only about to serve.
@@ -188,7 +203,26 @@ impl Scheme {
 
     /// The custom resources, in no order.
     pub(crate) fn custom(&self) -> Vec<Arc<Resource>> {
-        self.custom.load().values().flatten().map(|custom| custom.resource.clone()).collect()
+        self.custom.read().all().map(|custom| custom.resource.clone()).collect()
+    }
+
+    /// The number of [`Self::custom`] resources.
+    pub(crate) fn custom_count(&self) -> usize {
+        self.custom.read().count()
+    }
+
+    /// The wanted custom resources of a group, in the order of their plurals.
+    pub(crate) fn custom_of(
+        &self,
+        group: &str,
+        is_wanted: impl Fn(&Arc<Resource>) -> bool,
+    ) -> Vec<Arc<Resource>> {
+        let all = self.custom.read();
+        all.of_group(group)
+            .map(|custom| &custom.resource)
+            .filter(|resource| is_wanted(resource))
+            .cloned()
+            .collect()
     }
 
     /// The group versions that other servers serve.
@@ -226,9 +260,11 @@ impl Scheme {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Replaces the custom resources.
-    pub(crate) fn set_custom(&self, all: Vec<Custom>) {
-        self.custom.store(Arc::new(by_plural(all, |custom| &custom.resource)));
+    /// Serves the `added` custom resources and stops serving the `retired` ones, in one step.
+    pub(crate) fn change_custom(&self, added: &[Custom], retired: &[Custom]) {
+        let mut all = self.custom.write();
+        added.iter().for_each(|custom| all.insert(custom.clone()));
+        retired.iter().for_each(|custom| all.remove(custom));
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
@@ -236,12 +272,6 @@ impl Scheme {
 /// Whether a built-in resource needs no feature gate, or one that is on.
 fn has_gate_on(resource: &Resource) -> bool {
     api::resource::gate(resource).is_none_or(Gate::is_enabled)
-}
-
-fn by_plural<T>(all: Vec<T>, resource: fn(&T) -> &Resource) -> HashMap<String, Vec<T>> {
-    let mut found = HashMap::<_, Vec<_>>::new();
-    all.into_iter().for_each(|one| found.entry(resource(&one).plural.clone()).or_default().push(one));
-    found
 }
 
 /// The sort key of version priority: stable before beta before alpha, the newest first; then all other names.

@@ -1,6 +1,7 @@
 //! What the CRD controller knows of each CRD, so that a change parses and builds only the CRD that changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use api::json::JsonExt;
@@ -16,29 +17,48 @@ use crate::storage::Object;
 #[derive(Default)]
 pub(super) struct Catalog {
     entries: BTreeMap<Box<str>, Entry>,
+    /// The CRDs that ask for or hold each name.
+    claimants: HashMap<Claim, BTreeSet<Box<str>>>,
     /// The CRDs whose status may have to change.
     unsettled: BTreeSet<Box<str>>,
+    /// The CRDs that are served with a status that may not be stored.
+    served_ahead: BTreeSet<Box<str>>,
     changes: Changes,
 }
 
 /// How the served resources have changed since [`Catalog::take_changes`].
-#[derive(Debug, Default, PartialEq)]
+#[derive(Default)]
 pub(super) struct Changes {
-    pub(super) has_any: bool,
+    pub(super) added: Vec<Custom>,
+    /// The resources that are no longer served. Some may be among the added ones.
+    pub(super) retired: Vec<Custom>,
     /// The CRDs that are served with a new spec.
     pub(super) redefined: Vec<Box<str>>,
     /// The CRDs whose earlier incarnation is no longer served.
     pub(super) removed: Vec<Box<str>>,
 }
 
-#[derive(Default)]
+/// A CRD whose status has to be written.
+pub(super) struct Outdated {
+    pub(super) stored: Arc<Object>,
+    /// See [`names::summary`].
+    pub(super) summary: Value,
+    pub(super) status: Value,
+}
+
+/// A plural, a kind or another name, within its group.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Claim {
+    group: Box<str>,
+    name: String,
+}
+
 struct Entry {
-    /// `None` if the CRD has to be read again.
-    revision: Option<i64>,
+    stored: Arc<Object>,
     /// See [`names::summary`].
     summary: Value,
     /// The names that the CRD asks for or holds.
-    names: BTreeSet<String>,
+    claims: Vec<Claim>,
     served: Option<Served>,
 }
 
@@ -52,42 +72,30 @@ struct Served {
 }
 
 impl Catalog {
-    /// Catches up with `crds`, which are all that exist, in the order of their names.
-    pub(super) fn observe(&mut self, crds: &[Arc<Object>]) {
-        let gone =
-            self.entries.keys().filter(|name| crds.binary_search_by(|crd| crd.name.cmp(name)).is_err());
-        for name in Vec::from_iter(gone.cloned()) {
-            self.unsettle_rivals_of(&name);
-            self.serve(&name, &Value::Null);
-            self.entries.remove(&name);
-            self.unsettled.remove(&name);
+    /// Catches up with the CRDs that may have changed: their names, and their objects unless they are gone.
+    pub(super) fn observe(&mut self, changed: impl IntoIterator<Item = (Box<str>, Option<Arc<Object>>)>) {
+        for (name, object) in changed {
+            let known = self.entries.get(&name).map(|entry| &entry.stored);
+            if known.map(Arc::as_ptr) != object.as_ref().map(Arc::as_ptr) {
+                self.replace(name, object);
+            }
         }
 
-        for object in crds {
-            if self.entries.get(&object.name).is_some_and(|entry| entry.revision == Some(object.revision)) {
-                continue;
-            }
-
-            // Those that wanted its old names may now get them, and those that want its new ones may not.
-            let crd = object.value();
-            self.unsettle_rivals_of(&object.name);
-            let entry = self.entries.entry(object.name.clone()).or_default();
-            entry.revision = Some(object.revision);
-            entry.summary = names::summary(&crd);
-            entry.names = names::claimed(&crd);
-            self.unsettle_rivals_of(&object.name);
-            self.serve(&object.name, &crd);
+        for name in std::mem::take(&mut self.served_ahead) {
+            self.serve(&name, &self.entries[&name].stored.value());
         }
     }
 
-    /// The next CRD after `previous`, by name, whose status is not the desired one; as its summary and that status.
-    pub(super) fn next_outdated(&mut self, previous: &str, now: &str) -> Option<(Value, Value)> {
-        for name in Vec::from_iter(self.unsettled.iter().filter(|name| &***name > previous).cloned()) {
-            let crd = &self.entries[&name].summary;
-            let is_live = crd["metadata"]["deletionTimestamp"].is_null();
-            let rivals: Vec<_> = self.rivals_of(&name).into_iter().map(|(_, rival)| &rival.summary).collect();
-            if is_live && let Some(status) = names::desired_status(crd, rivals, now) {
-                return Some((crd.clone(), status));
+    /// The next CRD after `previous`, by name, whose status is not the desired one.
+    pub(super) fn next_outdated(&mut self, previous: &str, now: &str) -> Option<Outdated> {
+        let after = (Bound::Excluded(previous), Bound::Unbounded);
+        while let Some(name) = self.unsettled.range::<str, _>(after).next().cloned() {
+            let Entry { stored, summary, .. } = &self.entries[&name];
+            let is_live = summary["metadata"]["deletionTimestamp"].is_null();
+            let rivals = self.rivals_of(&name);
+            let rivals = rivals.iter().map(|rival| &self.entries[rival].summary);
+            if is_live && let Some(status) = names::desired_status(summary, rivals, now) {
+                return Some(Outdated { stored: stored.clone(), summary: summary.clone(), status });
             }
             self.unsettled.remove(&name);
         }
@@ -98,9 +106,7 @@ impl Catalog {
     pub(super) fn serve_ahead(&mut self, crd: &Value) {
         let name = crd["metadata"]["name"].str();
         self.serve(name, crd);
-        if let Some(entry) = self.entries.get_mut(name) {
-            entry.revision = None;
-        }
+        self.served_ahead.insert(name.into());
     }
 
     pub(super) fn take_changes(&mut self) -> Changes {
@@ -111,24 +117,50 @@ impl Catalog {
         self.entries.contains_key(name)
     }
 
-    /// Every served version of the established CRDs.
-    pub(super) fn resources(&self) -> Vec<Custom> {
-        let served = self.entries.values().filter_map(|entry| entry.served.as_ref());
-        served.flat_map(|served| served.resources.iter().cloned()).collect()
+    pub(super) fn names(&self) -> impl Iterator<Item = &Box<str>> {
+        self.entries.keys()
+    }
+
+    /// Records the new state of a CRD; `None` if it is gone.
+    fn replace(&mut self, name: Box<str>, object: Option<Arc<Object>>) {
+        self.served_ahead.remove(&name);
+
+        // Those that wanted its old names may now get them.
+        self.unsettled.extend(self.rivals_of(&name));
+        for claim in self.entries.get(&name).iter().flat_map(|entry| &entry.claims) {
+            let claimants = self.claimants.get_mut(claim).expect("every claim is indexed");
+            claimants.remove(&name);
+            if claimants.is_empty() {
+                self.claimants.remove(claim);
+            }
+        }
+
+        let Some(stored) = object else {
+            self.serve(&name, &Value::Null);
+            self.entries.remove(&name);
+            self.unsettled.remove(&name);
+            return;
+        };
+
+        let crd = stored.value();
+        let claims = names::claimed(&crd).into_iter();
+        let claims: Vec<_> =
+            claims.map(|claimed| Claim { group: group(&name).into(), name: claimed }).collect();
+        for claim in &claims {
+            self.claimants.entry(claim.clone()).or_default().insert(name.clone());
+        }
+        let served = self.entries.remove(&name).and_then(|entry| entry.served);
+        self.entries.insert(name.clone(), Entry { stored, summary: names::summary(&crd), claims, served });
+
+        // Those that want its new names may not get them.
+        self.unsettled.extend(self.rivals_of(&name));
+        self.serve(&name, &crd);
     }
 
     /// The CRDs of the same group that have a name in common with this one, which is among them.
-    fn rivals_of(&self, name: &str) -> Vec<(&str, &Entry)> {
-        let Some(own) = self.entries.get(name) else { return Vec::new() };
-        let entries = self.entries.iter().map(|(name, entry)| (&**name, entry));
-        entries
-            .filter(|(other, entry)| group(other) == group(name) && !own.names.is_disjoint(&entry.names))
-            .collect()
-    }
-
-    fn unsettle_rivals_of(&mut self, name: &str) {
-        let rivals: Vec<_> = self.rivals_of(name).into_iter().map(|(rival, _)| Box::from(rival)).collect();
-        self.unsettled.extend(rivals);
+    fn rivals_of(&self, name: &str) -> BTreeSet<Box<str>> {
+        let claims = self.entries.get(name).into_iter().flat_map(|entry| &entry.claims);
+        claims.flat_map(|claim| &self.claimants[claim]).cloned().collect()
     }
 
     /// Builds the resources of a CRD, unless what they depend on is unchanged. `crd` is null if it is gone.
@@ -146,8 +178,7 @@ impl Catalog {
             return;
         }
 
-        self.changes.has_any = true;
-        if let Some(old) = &entry.served {
+        if let Some(old) = entry.served.take() {
             match new.as_ref().filter(|new| new.uid == old.uid) {
                 None => self.changes.removed.push(name.into()),
                 Some(new) if new.generation != old.generation && !new.is_terminating => {
@@ -155,6 +186,7 @@ impl Catalog {
                 }
                 Some(_) => {}
             }
+            self.changes.retired.extend(old.resources);
         }
 
         entry.served = new.map(|served| {
@@ -162,6 +194,7 @@ impl Catalog {
             let built = built.inspect_err(|error| warn!(%error, crd = name, "cannot serve a CRD"));
             Served { resources: built.unwrap_or_default(), ..served }
         });
+        self.changes.added.extend(entry.served.iter().flat_map(|served| &served.resources).cloned());
     }
 }
 
@@ -189,14 +222,45 @@ mod tests {
     struct Cluster {
         stored: BTreeMap<String, Arc<Object>>,
         revision: i64,
+        /// The names that the catalog has not observed yet.
+        changed: BTreeSet<String>,
         catalog: Catalog,
+        /// What a scheme would serve after all of the catalog's changes.
+        served: Vec<Custom>,
     }
 
     impl Cluster {
         fn put(&mut self, crd: &Value) {
             self.revision += 1;
             let object = Object::from_value(crd, self.revision).unwrap();
+            self.changed.insert(object.name.to_string());
             self.stored.insert(object.name.to_string(), Arc::new(object));
+        }
+
+        fn delete(&mut self, name: String) {
+            self.stored.remove(&name);
+            self.changed.insert(name);
+        }
+
+        fn observe(&mut self) {
+            let changed = std::mem::take(&mut self.changed).into_iter();
+            self.catalog.observe(changed.map(|name| (name.as_str().into(), self.stored.get(&name).cloned())));
+        }
+
+        fn serve(&mut self) -> Changes {
+            let changes = self.catalog.take_changes();
+            self.served.extend(changes.added.iter().cloned());
+            for retired in &changes.retired {
+                self.served.retain(|custom| !Arc::ptr_eq(&custom.resource, &retired.resource));
+            }
+            changes
+        }
+
+        fn kinds(&mut self) -> Vec<(String, String, i64)> {
+            self.serve();
+            let mut kinds = kinds(&self.served);
+            kinds.sort();
+            kinds
         }
 
         /// Creates or updates a CRD.
@@ -218,21 +282,21 @@ mod tests {
 
         fn settle(&mut self) {
             loop {
-                self.catalog.observe(&self.list());
-                let Some((summary, status)) = self.catalog.next_outdated("", "now") else { return };
-                let mut crd = self.stored[summary["metadata"]["name"].str()].value();
-                crd["status"] = status;
+                self.observe();
+                let Some(outdated) = self.catalog.next_outdated("", "now") else { return };
+                let mut crd = outdated.stored.value();
+                crd["status"] = outdated.status;
                 self.catalog.serve_ahead(&crd);
                 self.put(&crd);
             }
         }
     }
 
-    fn kinds(catalog: &Catalog) -> Vec<(String, String, i64)> {
-        let kind = |custom: Custom| {
+    fn kinds(resources: &[Custom]) -> Vec<(String, String, i64)> {
+        let kind = |custom: &Custom| {
             (custom.resource.plural.clone(), custom.resource.kind.clone(), custom.crd.generation)
         };
-        catalog.resources().into_iter().map(kind).collect()
+        resources.iter().map(kind).collect()
     }
 
     #[test]
@@ -241,31 +305,31 @@ mod tests {
         cluster.apply("apples", "Apple");
         cluster.apply("pears", "Pear");
         cluster.settle();
-        cluster.catalog.take_changes();
-        let before = cluster.catalog.resources();
+        cluster.serve();
 
         cluster.apply("pears", "Pear");
         cluster.settle();
 
-        let after = cluster.catalog.resources();
-        let is_kept = |index: usize| Arc::ptr_eq(&before[index].resource, &after[index].resource);
-        assert_eq!([is_kept(0), is_kept(1)], [true, false]);
-        let redefined = vec!["pears.example.com".into()];
-        assert_eq!(cluster.catalog.take_changes(), Changes { has_any: true, redefined, removed: Vec::new() });
+        let changes = cluster.serve();
+        let pears = |generation| [("pears".to_owned(), "Pear".to_owned(), generation)];
+        assert_eq!(kinds(&changes.retired), pears(1));
+        assert_eq!(kinds(&changes.added), pears(4));
+        assert_eq!(changes.redefined, [Box::from("pears.example.com")]);
+        assert!(changes.removed.is_empty());
     }
 
     #[test]
     fn a_crd_whose_status_was_not_stored_is_not_served_for_good() {
         let mut cluster = Cluster::default();
         cluster.apply("apples", "Apple");
-        cluster.catalog.observe(&cluster.list());
+        cluster.observe();
         let mut crd = cluster.list()[0].value();
-        crd["status"] = cluster.catalog.next_outdated("", "now").unwrap().1;
+        crd["status"] = cluster.catalog.next_outdated("", "now").unwrap().status;
 
         cluster.catalog.serve_ahead(&crd);
-        assert_eq!(kinds(&cluster.catalog).len(), 1);
-        cluster.catalog.observe(&cluster.list());
-        assert_eq!(kinds(&cluster.catalog), []);
+        assert_eq!(cluster.kinds().len(), 1);
+        cluster.observe();
+        assert_eq!(cluster.kinds(), []);
         assert!(cluster.catalog.next_outdated("", "now").is_some());
     }
 
@@ -276,7 +340,7 @@ mod tests {
         for step in 0..300 {
             let plural = format!("things{}", random.random_range(0..5));
             if random.random_bool(0.3) {
-                cluster.stored.remove(&format!("{plural}.example.com"));
+                cluster.delete(format!("{plural}.example.com"));
             } else {
                 cluster.apply(&plural, &format!("Kind{}", random.random_range(0..4)));
             }
@@ -288,8 +352,9 @@ mod tests {
             let all: Vec<_> = cluster.list().iter().map(|crd| crd.value()).collect();
             assert!(all.iter().all(|crd| names::desired_status(crd, &all, "now").is_none()), "step {step}");
             let mut fresh = Catalog::default();
-            fresh.observe(&cluster.list());
-            assert_eq!(kinds(&cluster.catalog), kinds(&fresh), "step {step}");
+            fresh.observe(cluster.list().into_iter().map(|crd| (crd.name.clone(), Some(crd))));
+            assert_eq!(cluster.kinds(), kinds(&fresh.take_changes().added), "step {step}");
+            assert!(cluster.catalog.claimants == fresh.claimants, "step {step}");
         }
     }
 }

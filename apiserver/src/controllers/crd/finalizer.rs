@@ -1,6 +1,6 @@
 //! Deletes the custom resources of a terminating CRD (upstream's `CRDFinalizer`).
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::Resource;
@@ -8,25 +8,25 @@ use api::json::JsonExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{RETRY_INTERVAL, names, resources, update};
+use super::{RETRY_INTERVAL, metadata, names, resources, update};
 use crate::controllers::Loopback;
 use crate::controllers::retries::{self, Retries, reference};
 use crate::error::Error;
 use crate::registry::crd::FINALIZER;
 use crate::request::{Request, Verb};
-use crate::storage::{Cache, Object};
+use crate::storage::{Cache, ChangedKeys};
 
 /// Finalizes CRDs until shutdown. Separate from the other CRD controllers, because it can take long.
 pub(super) async fn run(client: &Loopback, crds: &Cache) {
-    let mut changes = crds.subscribe();
+    let mut changes = ChangedKeys::new(crds);
     let mut retries = Retries::default();
-    // The revisions of the CRDs that were found not to be terminating. Their metadata can be large.
-    let mut live = HashSet::new();
+    let mut pending = BTreeSet::<Box<str>>::new();
     loop {
-        changes.borrow_and_update();
-        let (others, terminating): (Vec<_>, Vec<_>) =
-            crds.list("").into_iter().partition(|crd| live.contains(&crd.revision) || !is_terminating(crd));
-        live = others.iter().map(|crd| crd.revision).collect();
+        pending.extend(changes.take([]));
+        let present = pending.iter().filter_map(|name| crds.get("", name));
+        let terminating: Vec<_> =
+            present.filter(|crd| !metadata(crd)["deletionTimestamp"].is_null()).collect();
+        pending = terminating.iter().map(|crd| crd.name.clone()).collect();
 
         let mut is_waiting = false;
         for crd in terminating.into_iter().map(|crd| crd.value()) {
@@ -40,11 +40,6 @@ pub(super) async fn run(client: &Loopback, crds: &Cache) {
         )
         .await;
     }
-}
-
-fn is_terminating(crd: &Object) -> bool {
-    serde_json::from_slice::<Value>(&crd.metadata())
-        .is_ok_and(|metadata| !metadata["deletionTimestamp"].is_null())
 }
 
 /// Deletes the custom resources, then removes the finalizer. False while some wait for their own finalizers.

@@ -10,7 +10,6 @@ mod names;
 mod resources;
 mod stored_versions;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::json::JsonExt;
@@ -19,14 +18,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tracing::info;
 
-use self::catalog::Catalog;
+use self::autoregister::Registration;
+use self::catalog::{Catalog, Outdated};
 use super::Loopback;
 use super::retries::{self, Retries, reference};
 use crate::clock;
 use crate::error::Error;
 use crate::metrics;
 use crate::request::{Request, Verb};
-use crate::storage::{Cache, Object};
+use crate::storage::{Cache, ChangedKeys, Object};
 
 /// The interval between passes while work is pending.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,34 +43,36 @@ pub(super) async fn run(client: Loopback, known: Check) {
 }
 
 async fn watch(client: &Loopback, cache: &Cache, known: &Check) {
-    let mut changes = cache.subscribe();
+    let api_services = client.cache(autoregister::GROUP, "apiservices", RETRY_INTERVAL).await;
+    let mut registration = Registration::new(&api_services);
+    let mut changes = ChangedKeys::new(cache);
     let mut catalog = Catalog::default();
     let mut retries = Retries::default();
     loop {
-        changes.borrow_and_update();
-        let crds = cache.list("");
-        catalog.observe(&crds);
-        serve(client, &mut catalog);
+        // First, so that the CRD of each APIService that another server has created is observed too.
+        registration.observe();
+        let changed = changes.take(catalog.names()).into_iter();
+        catalog.observe(changed.map(|name| (name.clone(), cache.get("", &name))));
+        serve(client, &mut catalog, &mut registration);
         known.pass();
 
-        let result = sync_status(client, cache, &crds, &mut catalog, &mut retries).await;
-        let published = autoregister::publish(client, cache, &mut retries).await;
-        let resync =
-            result.and(published).inspect_err(|error| info!(%error, "CRDs are not in sync yet")).is_err();
+        let result = sync_status(client, cache, &mut catalog, &mut registration, &mut retries).await;
+        registration.publish(client, cache, &mut retries).await;
+        let resync = result.inspect_err(|error| info!(%error, "CRDs are not in sync yet")).is_err();
         retries::wait(&[retries.next(), resync.then(|| Instant::now() + RETRY_INTERVAL)], changes.changed())
             .await;
     }
 }
 
-/// Passes the catalog's changes on to the scheme, the watch caches and the metrics.
-fn serve(client: &Loopback, catalog: &mut Catalog) {
+/// Passes the catalog's changes on to the scheme, the APIServices, the watch caches and the metrics.
+fn serve(client: &Loopback, catalog: &mut Catalog, registration: &mut Registration<'_>) {
     let changes = catalog.take_changes();
-    if !changes.has_any {
-        return;
+    if !changes.added.is_empty() || !changes.retired.is_empty() {
+        client.scheme.change_custom(&changes.added, &changes.retired);
     }
+    changes.added.iter().chain(&changes.retired).for_each(|custom| registration.enqueue(&custom.resource));
 
     let caches = client.caches.main();
-    client.scheme.set_custom(catalog.resources());
     changes.redefined.iter().for_each(|name| caches.crd_changed(name, true));
     changes.removed.iter().for_each(|name| caches.crd_changed(name, false));
 
@@ -84,25 +86,23 @@ fn serve(client: &Loopback, catalog: &mut Catalog) {
 }
 
 /// Writes accepted names and conditions to the CRDs' status. Stops after the first write, to start over.
-/// `crds` are those that the catalog has observed.
 async fn sync_status(
     client: &Loopback,
     cache: &Cache,
-    crds: &[Arc<Object>],
     catalog: &mut Catalog,
+    registration: &mut Registration<'_>,
     retries: &mut Retries,
 ) -> Result<(), Error> {
-    let mut name = String::new();
-    while let Some((summary, status)) = catalog.next_outdated(&name, &clock::now()) {
-        summary["metadata"]["name"].str().clone_into(&mut name);
+    let mut previous = Box::<str>::default();
+    while let Some(Outdated { stored, summary, status }) = catalog.next_outdated(&previous, &clock::now()) {
+        previous.clone_from(&stored.name);
         let work = async {
-            let Some(object) = crds.iter().find(|crd| *crd.name == name) else { return Ok(()) };
-            let mut crd = object.value();
+            let mut crd = stored.value();
             crd["status"] = status;
 
             // First, because a client that sees `Established` creates objects at once.
             catalog.serve_ahead(&crd);
-            serve(client, catalog);
+            serve(client, catalog, registration);
             update(client, &crd, "status").await
         };
 
@@ -114,6 +114,11 @@ async fn sync_status(
         }
     }
     Ok(())
+}
+
+/// The metadata of a CRD, which is far smaller than its schemas.
+fn metadata(crd: &Object) -> Value {
+    serde_json::from_slice(&crd.metadata()).unwrap_or_default()
 }
 
 async fn update(client: &Loopback, crd: &Value, subresource: &str) -> Result<(), Error> {

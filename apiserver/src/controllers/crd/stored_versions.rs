@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{names, resources, update};
+use super::{metadata, names, resources, update};
 use crate::clock;
 use crate::controllers::Loopback;
 use crate::controllers::retries::{self, Retries, reference};
 use crate::error::Error;
 use crate::registry::crd::set_condition;
 use crate::registry::meta;
-use crate::storage::Cache;
+use crate::storage::{Cache, ChangedKeys};
 
 const CONDITION: &str = "StorageMigrationRequired";
 /// The interval between scans of a kind that has the condition. Other kinds are scanned when their CRD changes.
@@ -34,7 +34,6 @@ struct Unmigrated {
 
 /// The last check of a CRD.
 struct Checked {
-    revision: i64,
     /// What the result depended on, besides the objects. Writing the condition must not cause the next scan.
     inputs: Value,
     /// The reason of the condition that the CRD should have. It has another if the write met a conflict.
@@ -44,19 +43,23 @@ struct Checked {
 
 /// Maintains the condition until shutdown.
 pub(super) async fn run(client: &Loopback, crds: &Cache) {
-    let mut changes = crds.subscribe();
+    let mut changes = ChangedKeys::new(crds);
     let mut retries = Retries::default();
     let mut checked = HashMap::<Box<str>, Checked>::new();
+    let mut pending = BTreeSet::new();
     loop {
-        changes.borrow_and_update();
-        checked.retain(|name, last| {
-            crds.get("", name).is_some() && last.rescan.is_none_or(|due| due > Instant::now())
-        });
+        let now = Instant::now();
+        pending.extend(changes.take(checked.keys()));
+        let due = checked.extract_if(|_, last| last.rescan.is_some_and(|due| due <= now));
+        pending.extend(due.map(|(name, _)| name));
 
-        for object in crds.list("") {
-            if checked.get(&object.name).is_some_and(|last| last.revision == object.revision) {
+        for name in std::mem::take(&mut pending) {
+            // A CRD that never changed has had one storage version.
+            let Some(object) = crds.get("", &name).filter(|crd| metadata(crd)["generation"] != 1) else {
+                checked.remove(&name);
                 continue;
-            }
+            };
+
             let crd = object.value();
             let reported =
                 meta::condition(&crd, CONDITION, "True").map(|condition| condition["reason"].str());
@@ -65,19 +68,16 @@ pub(super) async fn run(client: &Loopback, crds: &Cache) {
                 crd["metadata"]["generation"],
                 crd["status"]["storedVersions"]
             ]);
-            if let Some(last) = checked.get_mut(&object.name)
-                && last.inputs == inputs
-                && last.reason == reported
-            {
-                last.revision = object.revision;
-            } else if let Some(reason) =
-                retries.run(client, &reference(&crds.resource, &crd), report(client, crd)).await
-            {
-                let rescan = reason.map(|_| Instant::now() + RESCAN_INTERVAL);
-                checked.insert(
-                    object.name.clone(),
-                    Checked { revision: object.revision, inputs, reason, rescan },
-                );
+            if checked.get(&name).is_some_and(|last| last.inputs == inputs && last.reason == reported) {
+                continue;
+            }
+
+            match retries.run(client, &reference(&crds.resource, &crd), report(client, crd)).await {
+                Some(reason) => {
+                    let rescan = reason.map(|_| Instant::now() + RESCAN_INTERVAL);
+                    checked.insert(name, Checked { inputs, reason, rescan });
+                }
+                None => drop(pending.insert(name)),
             }
         }
 
@@ -88,8 +88,7 @@ pub(super) async fn run(client: &Loopback, crds: &Cache) {
 
 /// Sets or removes the condition of one CRD. Returns its reason.
 async fn report(client: &Loopback, mut crd: Value) -> Result<Option<&'static str>, Error> {
-    // A CRD that never changed has had one storage version.
-    if crd["metadata"]["generation"] == 1 || !names::is_established(&crd) {
+    if !names::is_established(&crd) {
         return Ok(None);
     }
     let Some(resource) = resources::stored(&crd) else { return Ok(None) };

@@ -55,16 +55,11 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
     });
 
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for (group, version, _) in versions {
-        if group.is_empty() {
-            continue;
-        }
-        let at = groups.iter().position(|(name, _)| name == group).unwrap_or_else(|| {
-            groups.push((group.to_owned(), Vec::new()));
-            groups.len() - 1
-        });
-        if !groups[at].1.iter().any(|known| known == version) {
-            groups[at].1.push(version.to_owned());
+    for (group, version, _) in versions.into_iter().filter(|(group, ..)| !group.is_empty()) {
+        match groups.last_mut().filter(|(name, _)| name == group) {
+            Some((_, known)) if known.iter().any(|known| known == version) => {}
+            Some((_, known)) => known.push(version.to_owned()),
+            None => groups.push((group.to_owned(), vec![version.to_owned()])),
         }
     }
     groups
@@ -82,13 +77,7 @@ fn builtin_priorities(resource: &Resource) -> (i32, i32) {
 fn of_version(scheme: &Scheme, group: &str, version: &str) -> Vec<Arc<Resource>> {
     let is_it = |resource: &Arc<Resource>| resource.group == group && resource.version == version;
     let builtin: Vec<_> = scheme.enabled.iter().filter(|resource| is_it(resource)).cloned().collect();
-    if !builtin.is_empty() {
-        return builtin;
-    }
-
-    let mut custom: Vec<_> = scheme.custom().into_iter().filter(is_it).collect();
-    custom.sort_by(|a, b| a.plural.cmp(&b.plural));
-    custom
+    if builtin.is_empty() { scheme.custom_of(group, is_it) } else { builtin }
 }
 
 /// The document at `/api`.

@@ -45,7 +45,7 @@ pub(super) fn cost(scheme: &Scheme, path: &str) -> usize {
     const COST_PER_RESOURCE: usize = 256;
     match path.split('/').nth(1) {
         Some("openapi") => UNKNOWN_COST,
-        Some("" | "api" | "apis") => scheme.custom().len() * COST_PER_RESOURCE,
+        Some("" | "api" | "apis") => scheme.custom_count() * COST_PER_RESOURCE,
         _ => 0,
     }
 }
