@@ -6,11 +6,22 @@ use anyhow::Context;
 
 /// The user and system CPU time of a process, in seconds.
 pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
+    stat_seconds(pid, 11)
+}
+
+/// The CPU time of a process's children that have exited, in seconds.
+pub(crate) fn children_cpu_seconds(pid: u32) -> anyhow::Result<f64> {
+    stat_seconds(pid, 13)
+}
+
+/// The sum of a user time in /proc/PID/stat and the system time that follows it.
+fn stat_seconds(pid: u32, user_field: usize) -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The name may contain anything; the numeric fields follow its closing parenthesis.
     let fields: Vec<_> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok());
-    let (user, system) = ticks(11).zip(ticks(12)).context("/proc/PID/stat has no CPU time")?;
+    let (user, system) =
+        ticks(user_field).zip(ticks(user_field + 1)).context("/proc/PID/stat has no CPU time")?;
     // The unit is USER_HZ, which is 100.
     Ok((user + system) / 100.0)
 }

@@ -22,7 +22,7 @@ pub(crate) type Measurements = Vec<(String, f64)>;
 pub(crate) struct Flags {
     /// Directory of the Windlass binaries, including wladm.
     #[arg(long, default_value = "target/release")]
-    ours: PathBuf,
+    pub(crate) ours: PathBuf,
     /// Directory of scripts that have the Windlass binaries' names and run the peer's: see docs/reference/compatibility.md.
     #[arg(long)]
     peer: Option<PathBuf>,
@@ -31,7 +31,7 @@ pub(crate) struct Flags {
     subnet: String,
     /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3)]
-    rounds: usize,
+    pub(crate) rounds: usize,
 }
 
 /// Measures Windlass and the peer in turn, each time on a new lab below `directory`, and prints the table.
@@ -49,7 +49,7 @@ pub(crate) async fn compare(
         let lab =
             Lab { wladm: wladm.clone(), state: tempfile::tempdir_in(directory)?.keep(), programs, subnet };
         let measured = until_signal(measure(&lab)).await;
-        lab.run(&["down"])?;
+        lab.stop()?;
         // Not recursive, and `down` may have removed it.
         let _ = std::fs::remove_dir(&lab.state);
         for (name, value) in measured? {
@@ -117,6 +117,11 @@ impl Lab {
         let hosts = ["up", "--isolated", "--control-planes=3", "--workers=1"];
         self.run(&[&hosts[..], &["--subnet", &self.subnet, &self.programs, &config, &kubeconfig]].concat())?;
         Ok(address)
+    }
+
+    /// Removes all hosts. The lab can be started again.
+    pub(crate) fn stop(&self) -> Result<()> {
+        self.run(&["down"]).map(drop)
     }
 
     /// Runs a script on a host, with wladm and wlctl in its PATH.

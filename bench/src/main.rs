@@ -9,6 +9,7 @@ mod cost;
 mod disk;
 mod failover;
 mod federation;
+mod growth;
 mod idle;
 mod ingress;
 mod isolation;
@@ -51,6 +52,8 @@ enum Subject {
     Failover(lab::Flags),
     /// Measure a federation that places 1,000 Deployments in 10 members.
     Federation(federation::Flags),
+    /// Measure what one more object of each kind costs as a cluster fills, and what CRDs and Helm's Secrets cost.
+    Growth(growth::Flags),
     /// Measure an empty cluster: time to Ready, memory, CPU time and disk writes.
     Idle(idle::Flags),
     /// Compare the ingress data plane with Traefik and nginx.
@@ -83,6 +86,7 @@ async fn main() -> anyhow::Result<()> {
         Subject::Controllers(flags) => servers::until_signal(controllers::run(&flags)).await,
         Subject::Failover(flags) => failover::run(&flags).await,
         Subject::Federation(flags) => servers::until_signal(federation::run(&flags)).await,
+        Subject::Growth(flags) => growth::run(&flags).await,
         Subject::Idle(flags) => idle::run(&flags).await,
         Subject::Ingress(flags) => ingress::run(&flags).await,
         Subject::Node(flags) => node::run(&flags).await,
