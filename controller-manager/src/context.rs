@@ -2,20 +2,26 @@
 //! once, so that the next sync sees them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Client, DeleteRequest, Error, EventType, Object, PatchKind, Recorder};
 use serde_json::{Value, json};
 
 use crate::caches::{Caches, Shared};
 use crate::calls::Api;
+use crate::discovery::RestMapper;
 use crate::live;
 use crate::object_meta::CachedObject;
 use crate::unconfirmed::UnconfirmedCreations;
+
+/// How often the Event about a lasting problem is repeated. Events expire after an hour.
+pub(crate) const EVENT_REFRESH_PERIOD: Duration = Duration::from_mins(30);
 
 pub(crate) struct Context {
     /// Acts as the controller.
     pub(crate) client: Client,
     pub(crate) caches: Arc<Caches>,
+    pub(crate) mapper: RestMapper,
     pub(crate) recorder: Recorder,
     pub(crate) unconfirmed: UnconfirmedCreations,
 }

@@ -1,8 +1,15 @@
 //! Discovers the API server's resources, custom ones included. Upstream: `ServerPreferredResources`.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Client, Error, Target};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// How long a [`RestMapper`] trusts a resource that it has found.
+const HIT_TTL: Duration = Duration::from_secs(60);
 
 /// A resource in the version that its group prefers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +34,48 @@ pub(crate) struct Discovery {
     pub(crate) resources: Vec<ApiResource>,
     /// Group versions, as `metrics.k8s.io/v1beta1`, whose server is down: their resources are not known for sure.
     pub(crate) stale: Vec<String>,
+}
+
+/// Looks up resources in lazily read discovery, which grows with the number of CRDs. Cheap to clone. Upstream:
+/// `RESTMapper`.
+#[derive(Clone)]
+pub(crate) struct RestMapper {
+    client: Client,
+    known: Arc<Mutex<Option<Discovered>>>,
+}
+
+/// When a read of discovery began, and the resources that it found.
+type Discovered = (Instant, Vec<ApiResource>);
+
+impl RestMapper {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, known: Arc::default() }
+    }
+
+    /// The first resource that `matches`. `None` comes only from a read of discovery that began at `since` or later.
+    pub(crate) async fn find(
+        &self,
+        since: Instant,
+        matches: impl Fn(&ApiResource) -> bool,
+    ) -> Result<Option<ApiResource>, Error> {
+        let find = |all: &[ApiResource]| all.iter().find(|resource| matches(resource)).cloned();
+        let mut known = self.known.lock().await;
+        if let Some((read_at, all)) = &*known {
+            let found = find(all);
+            if *read_at >= since || (found.is_some() && read_at.elapsed() < HIT_TTL) {
+                return Ok(found);
+            }
+        }
+
+        let read_at = Instant::now();
+        let all = resources(&self.client).await?;
+        Ok(find(&known.insert((read_at, all)).1))
+    }
+
+    /// Makes the next lookup read discovery, after a resource has proved to be no longer served.
+    pub(crate) async fn reset(&self) {
+        *self.known.lock().await = None;
+    }
 }
 
 /// The preferred resources, ignoring groups whose discovery is stale.

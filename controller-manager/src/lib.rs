@@ -3,6 +3,7 @@
 //! - `controllers`: each has event handlers, a pure `plan`, and a `sync` that executes the plan
 //! - `caches`, `context`, `setup`: shared informers, clients and workers
 //! - `controller_ref`, `pod_control`, `history`: adoption, pod writes, ControllerRevisions
+//! - `discovery`, `object_counts`: which resources are served, and when their objects come and go
 //! - `live`: uncached reads before a destructive write
 //! - `unknown_fields`, `kinds`: the fields and kinds that `k8s-openapi` lacks
 //! - `steps`: keeps a sync going after a rejected write
@@ -23,6 +24,7 @@ mod int_or_percent;
 mod kinds;
 mod live;
 mod nodes;
+mod object_counts;
 mod object_meta;
 mod pod_control;
 mod pods;

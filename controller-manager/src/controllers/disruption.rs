@@ -16,12 +16,13 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::int_or_percent::{Round, scaled_value, total};
 use crate::pods::Pod;
 use crate::setup::Setup;
-use crate::{batch, discovery, pods, selection};
+use crate::{batch, pods, selection};
 
 const NAME: &str = "disruption-controller";
 /// How long an entry stays in `disruptedPods` if its pod is never deleted.
@@ -227,8 +228,10 @@ async fn scale(
 
 async fn custom_scale(ctx: &Context, namespace: &str, owner: &OwnerReference) -> Result<Option<i32>, Error> {
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-    let resources = discovery::resources(&ctx.client).await?;
-    let resource = resources.into_iter().find(|one| one.target.group == group && one.kind == owner.kind);
+    let resource = ctx
+        .mapper
+        .find(Instant::now(), |found| found.target.group == group && found.kind == owner.kind)
+        .await?;
     let Some(resource) = resource else { return Ok(None) };
     let target = resource.target.in_namespace(namespace).named(&owner.name).sub("scale");
     let scale: serde_json::Value = match ctx.client.get(&target).await {

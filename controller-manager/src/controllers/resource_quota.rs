@@ -21,13 +21,16 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::caches::{self, Caches, Shared};
 use crate::context::Context;
+use crate::discovery::ApiResource;
+use crate::object_counts::{self, ObjectCounts};
 use crate::pods::Pod;
 use crate::setup::Setup;
 use crate::steps::SyncError;
-use crate::{batch, discovery, live, pods};
+use crate::{batch, live, pods};
 
 const NAME: &str = "resourcequota-controller";
 const WORKERS: usize = 5;
@@ -37,20 +40,17 @@ const RECOUNT_PERIOD: Duration = Duration::from_secs(20);
 const RESYNC_PERIOD: Duration = Duration::from_secs(5 * 60);
 /// Changes within this time share one recount.
 const BATCH_PERIOD: Duration = Duration::from_millis(250);
-/// A recount lists the namespace's pods from the API server, which costs this many times a read of the cache.
+/// A recount lists the limited objects from the API server, which costs this many times a read of the cache.
 const LIST_COST: usize = 10;
 /// Core resources that are cached.
-const WATCHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
+const CACHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
 
 pub(super) fn register(setup: &mut Setup) {
     let queue = WorkQueue::new();
     setup.watch(&queue, |change: &Change<ResourceQuota>, queue, caches| {
         let quota = change.object();
         let is_same_spec = change.old.as_ref().is_some_and(|old| old.spec == quota.spec);
-        queue.add_after(
-            quota.key(),
-            if is_same_spec { delay(caches, quota.namespace()) } else { Duration::ZERO },
-        );
+        queue.add_after(quota.key(), if is_same_spec { delay(caches, quota) } else { Duration::ZERO });
     });
     setup.watch(&queue, |change: &Change<Pod>, queue, caches| {
         // A pod's usage changes when it is created, resized, given a deadline, finished or deleted.
@@ -63,19 +63,54 @@ pub(super) fn register(setup: &mut Setup) {
     setup.watch(&queue, enqueue_quotas::<Service>);
     setup.watch(&queue, enqueue_quotas::<PersistentVolumeClaim>);
     setup.watch(&queue, enqueue_quotas::<ResourceClaim>);
-    let ctx = setup.context(NAME);
-    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<ResourceQuota>, ctx, sync);
+
+    let changed = queue.clone();
+    let caches = setup.caches.clone();
+    setup
+        .object_counts
+        .on_change(move |resource, namespace| enqueue_limiting(resource, namespace, &changed, &caches));
+
+    let state = (setup.context(NAME), setup.object_counts.clone());
+    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<ResourceQuota>, state, sync);
 }
 
-fn delay(caches: &Caches, namespace: &str) -> Duration {
-    BATCH_PERIOD.max(batch::delay(caches.pods_by_label.count(namespace) * LIST_COST))
+/// The groups and resources whose objects a quota counts.
+fn limited(spec: &ResourceQuotaSpec) -> BTreeSet<(&str, &str)> {
+    spec.hard.iter().flat_map(BTreeMap::keys).map(|name| quota::limited_resource(name)).collect()
 }
 
-/// Enqueues the quotas of a changed object's namespace.
+/// How long changes are collected, by the number of objects that a recount would list.
+fn delay(caches: &Caches, quota: &ResourceQuota) -> Duration {
+    let namespace = quota.namespace();
+    let counted = |resource: (&str, &str)| {
+        let used = quota.status.as_ref()?.used.as_ref()?;
+        let (_, amount) = used.iter().find(|(name, _)| quota::limited_resource(name) == resource)?;
+        usize::try_from(Quantity::parse(&amount.0).ok()?.value()).ok()
+    };
+    let size = |resource: (&str, &str)| match resource {
+        ("", "pods") => caches.pods_by_label.count(namespace),
+        ("", "services") => caches.services.in_namespace(namespace).len(),
+        ("", "persistentvolumeclaims") => caches.claims.in_namespace(namespace).len(),
+        _ => counted(resource).unwrap_or(0),
+    };
+
+    let objects = quota.spec.iter().flat_map(limited).map(size).fold(0, usize::saturating_add);
+    BATCH_PERIOD.max(batch::delay(objects.saturating_mul(LIST_COST)))
+}
+
+/// Enqueues the quotas that a changed object counts towards.
 fn enqueue_quotas<K: Shared>(change: &Change<K>, queue: &WorkQueue<Key>, caches: &Caches) {
-    let namespace = change.object().sort_key().0;
-    for quota in caches.resource_quotas.in_namespace(namespace) {
-        queue.add_after(quota.key(), delay(caches, namespace));
+    enqueue_limiting(&K::collection(), Some(change.object().sort_key().0), queue, caches);
+}
+
+/// Enqueues the quotas that limit a resource in one namespace, or in any.
+fn enqueue_limiting(resource: &Target, namespace: Option<&str>, queue: &WorkQueue<Key>, caches: &Caches) {
+    let quotas = &caches.resource_quotas;
+    for quota in namespace.map_or_else(|| quotas.list(), |namespace| quotas.in_namespace(namespace)) {
+        let mut names = quota.spec.iter().flat_map(|spec| spec.hard.iter().flat_map(BTreeMap::keys));
+        if names.any(|name| quota::counts_towards(&resource.group, &resource.resource, name)) {
+            queue.add_after(quota.key(), delay(caches, &quota));
+        }
     }
 }
 
@@ -115,40 +150,53 @@ fn pod_usage(spec: &ResourceQuotaSpec, pods: &[Arc<Pod>], now: Timestamp) -> Amo
     sum
 }
 
-async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
+async fn sync(state: Arc<(Context, Arc<ObjectCounts>)>, key: Key) -> Result<Next, SyncError> {
+    let (ctx, counts) = &*state;
     let Some(quota) = live::find::<ResourceQuota>(&ctx.client, &key).await? else {
         return Ok(Next::Wait);
     };
     let Some(spec) = quota.spec.as_ref() else { return Ok(Next::Wait) };
-    let limited = spec.hard.iter().flat_map(BTreeMap::keys).map(|name| quota::limited_resource(name));
-    let (watched, others): (BTreeSet<_>, BTreeSet<_>) =
-        limited.partition(|(group, resource)| group.is_empty() && WATCHED.contains(resource));
-    let next = Next::After(if others.is_empty() { RESYNC_PERIOD } else { RECOUNT_PERIOD });
+    let (watched, others): (BTreeSet<_>, BTreeSet<_>) = limited(spec)
+        .into_iter()
+        .partition(|(group, resource)| group.is_empty() && CACHED.contains(resource));
 
+    // A resource that older discovery lacks may have a charged object already.
+    let quota_read_at = Instant::now();
+    let mut next = Next::After(RESYNC_PERIOD);
     let mut usage = Usage::default();
-    if !others.is_empty() {
-        for resource in discovery::resources(&ctx.client).await? {
-            let is_limited = others.contains(&(&*resource.target.group, &*resource.target.resource));
-            if is_limited && resource.namespaced && resource.can(&["list"]) {
-                usage.add(&ctx, spec, resource.target.clone().in_namespace(&key.namespace)).await;
-            }
+    for (group, name) in others {
+        let is_limited =
+            |served: &ApiResource| served.target.group == group && served.target.resource == name;
+        let resource = ctx.mapper.find(quota_read_at, is_limited).await?;
+        if !counts.is_enabled()
+            || resource.as_ref().is_some_and(|resource| !object_counts::is_monitored(resource))
+        {
+            next = Next::After(RECOUNT_PERIOD);
+        }
+
+        if let Some(resource) = resource.filter(|resource| resource.namespaced && resource.can(&["list"])) {
+            usage.add(ctx, spec, resource.target.in_namespace(&key.namespace)).await;
         }
     }
+    if usage.unlisted.iter().any(|(_, error)| error.is_not_found() || live::is_unserved(error)) {
+        ctx.mapper.reset().await;
+    }
+
     if limits_extended_resources(spec) {
-        match count_extended_resources(&ctx, &key.namespace).await {
+        match count_extended_resources(ctx, &key.namespace).await {
             Ok(amounts) => usage.amounts.push(amounts),
             Err(error) => usage.unlisted.push((Target::of::<ResourceClaim>(), error)),
         }
     }
 
-    let estimate = usage.status(&quota, cached(&ctx, spec, &key.namespace));
+    let estimate = usage.status(&quota, cached(ctx, spec, &key.namespace));
     if quota.status.as_ref() == Some(&estimate) {
         return usage.finish(next);
     }
 
     for (_, resource) in watched {
         let target = Target { version: "v1".to_owned(), resource: resource.to_owned(), ..Target::default() };
-        usage.add(&ctx, spec, target.in_namespace(&key.namespace)).await;
+        usage.add(ctx, spec, target.in_namespace(&key.namespace)).await;
     }
     let status = usage.status(&quota, Vec::new());
     // A cache that is behind may never report the end of an object that it has not seen.
@@ -242,14 +290,27 @@ async fn count_extended_resources(ctx: &Context, namespace: &str) -> Result<Amou
     }))
 }
 
-/// The usage of each cached object in a namespace.
+/// The usage of each cached object in a namespace whose resource the quota limits.
 fn cached(ctx: &Context, spec: &ResourceQuotaSpec, namespace: &str) -> Vec<Amounts> {
-    let (caches, now) = (&ctx.caches, Timestamp::now());
-    let mut usage = vec![pod_usage(spec, &caches.pods.in_namespace(namespace), now)];
-    let claims = caches.claims.in_namespace(namespace);
-    usage.extend(claims.iter().filter(|it| quota::covers_claim(spec, it)).map(|it| quota::claim(it)));
-    if !quota::is_scoped(spec) {
-        usage.extend(caches.services.in_namespace(namespace).iter().map(|it| quota::service(it)));
+    let caches = &ctx.caches;
+    let mut usage = Vec::new();
+    for resource in limited(spec) {
+        match resource {
+            ("", "pods") => {
+                usage.push(pod_usage(spec, &caches.pods.in_namespace(namespace), Timestamp::now()))
+            }
+            ("", "persistentvolumeclaims") => {
+                let claims = caches.claims.in_namespace(namespace);
+                let covered = claims.iter().filter(|claim| quota::covers_claim(spec, claim));
+                usage.extend(covered.map(|claim| quota::claim(claim)));
+            }
+            ("", "services") if !quota::is_scoped(spec) => {
+                usage.extend(
+                    caches.services.in_namespace(namespace).iter().map(|service| quota::service(service)),
+                );
+            }
+            _ => {}
+        }
     }
     usage
 }

@@ -14,7 +14,9 @@ use tracing::{info, warn};
 pub(crate) use self::workers::holds_templates;
 use crate::caches::{Caches, Informers, Shared};
 use crate::context::Context;
+use crate::discovery::RestMapper;
 use crate::flags::Flags;
+use crate::object_counts::ObjectCounts;
 
 /// How often a reloaded file is checked for a change.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +42,7 @@ pub(crate) struct Setup {
     pub(crate) drain: Drain,
     pub(crate) informers: Informers,
     pub(crate) caches: Arc<Caches>,
+    pub(crate) object_counts: Arc<ObjectCounts>,
     /// Records the events about reconciles that panic, overrun or meet undecodable objects.
     pub(crate) failure_recorder: Recorder,
     starts: Vec<Box<dyn FnOnce() + Send>>,
@@ -64,6 +67,7 @@ impl Setup {
             drain,
             informers,
             caches,
+            object_counts: Arc::default(),
             failure_recorder,
             starts: Vec::new(),
         }
@@ -75,6 +79,7 @@ impl Setup {
         Context {
             client: self.client.clone(),
             caches: self.caches.clone(),
+            mapper: RestMapper::new(self.client.clone()),
             recorder,
             unconfirmed: Default::default(),
         }

@@ -3,6 +3,7 @@
 //!
 //! Reads the metadata of all objects of all kinds.
 
+mod connections;
 mod graph;
 mod monitors;
 mod plan;
@@ -16,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference,
 use serde_json::{Value, json};
 use tracing::{debug, info};
 
+use self::connections::Connections;
 use self::graph::{Collection, Item, ORPHAN};
 use self::monitors::Monitors;
 use self::plan::{Action, OwnerState};
@@ -36,7 +38,8 @@ const MAX_DELAY_FACTOR: usize = 30;
 const MAX_MISSING_OWNERS: usize = 500;
 
 pub(super) fn register(setup: &mut Setup) {
-    let monitors = Monitors::new();
+    setup.object_counts.enable();
+    let monitors = Monitors::new(setup.object_counts.clone());
     setup.informers.visit(&monitors);
     let collector = Collector { client: setup.client.clone(), monitors: monitors.clone() };
     let graph = monitors.clone();
@@ -47,8 +50,11 @@ pub(super) fn register(setup: &mut Setup) {
         Collector::sync,
     );
     let (client, drain) = (setup.client.clone(), setup.drain.clone());
+    let flags = setup.flags.clone();
+    let connect = move || Ok(flags.api.client("windlass-controller-manager")?);
+    let connections = Connections::new(client.clone(), Box::new(connect));
     setup.when_synced(move || {
-        drain.spawn_until_drain("garbage-discovery", monitors.watch_all(client, drain.clone()));
+        drain.spawn_until_drain("garbage-discovery", monitors.watch_all(client, connections, drain.clone()));
     });
 }
 
@@ -74,6 +80,12 @@ impl Collector {
         if !self.monitors.are_synced() {
             return Ok(Next::After(UNSYNCED_RETRY_DELAY));
         }
+
+        // An owner's kind may stay unserved for good, and waiting for it needs no read.
+        if !known.is_terminating && known.owners.iter().any(|owner| self.lookup(&known, owner).is_none()) {
+            return Ok(Next::After(UNWATCHED_OWNER_DELAY));
+        }
+
         // The graph may be stale, so the decision is made from the live object.
         let Some(meta) =
             self.read(&known.target()).await?.filter(|meta| meta.uid.as_deref() == Some(uid.as_str()))

@@ -1,7 +1,7 @@
 //! Feeds the graph from the shared informers, and from a metadata watch for every other kind, custom ones included.
 //! Upstream: `GraphBuilder` (`syncMonitors`).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +14,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::connections::Connections;
 use super::graph::{Collection, Graph, Item};
 use crate::caches::Visitor;
 use crate::discovery::{self, ApiResource};
+use crate::object_counts::{self, ObjectCounts};
 use crate::object_meta::CachedObject;
 use crate::{batch, live};
 
@@ -50,13 +52,14 @@ struct State {
 pub(super) struct Monitors {
     state: Arc<Mutex<State>>,
     crd_changed: Arc<Notify>,
+    counts: Arc<ObjectCounts>,
     /// The objects to reconcile, by [`Item::queue_key`].
     pub(super) queue: WorkQueue<Key>,
 }
 
 impl Monitors {
-    pub(super) fn new() -> Self {
-        Self { state: Arc::default(), crd_changed: Arc::default(), queue: WorkQueue::new() }
+    pub(super) fn new(counts: Arc<ObjectCounts>) -> Self {
+        Self { state: Arc::default(), crd_changed: Arc::default(), counts, queue: WorkQueue::new() }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Graph) -> T) -> T {
@@ -100,12 +103,12 @@ impl Monitors {
     }
 
     /// Watches every deletable resource, and periodically discovers new ones.
-    pub(super) async fn watch_all(self, client: Client, drain: Drain) {
+    pub(super) async fn watch_all(self, client: Client, mut connections: Connections, drain: Drain) {
         self.state.lock().is_started = true;
         self.write(|graph| graph.unsettled());
         loop {
             match discovery::resources(&client).await {
-                Ok(resources) => self.sync_monitors(resources, &client, &drain),
+                Ok(resources) => self.sync_monitors(resources, &mut connections, &drain),
                 Err(error) => {
                     warn!(%error, "API discovery failed; new resources are not garbage collected until it succeeds")
                 }
@@ -118,23 +121,23 @@ impl Monitors {
         }
     }
 
-    fn sync_monitors(&self, mut resources: Vec<ApiResource>, client: &Client, drain: &Drain) {
-        // Events have no owners and are numerous.
-        resources.retain(|one| one.can(&["delete", "list", "watch"]) && one.target.resource != "events");
+    fn sync_monitors(&self, mut resources: Vec<ApiResource>, connections: &mut Connections, drain: &Drain) {
+        resources.retain(object_counts::is_monitored);
         let mut state = self.state.lock();
         for resource in &resources {
             if !state.monitors.contains_key(&resource.target) {
                 let stop = drain.child();
-                self.watch(resource, client, &stop);
+                self.watch(resource, connections.acquire(), &stop);
                 let monitor = Monitor { is_synced: false, since: Instant::now(), stop: Some(stop) };
                 state.monitors.insert(resource.target.clone(), monitor);
             }
         }
-        let is_served = |target: &Target| resources.iter().any(|one| one.target == *target);
+
+        let served: HashSet<_> = resources.iter().map(|resource| &resource.target).collect();
         let State { monitors, graph, .. } = &mut *state;
         let mut dependents = Vec::new();
         monitors.retain(|target, monitor| {
-            let Some(stop) = monitor.stop.as_ref().filter(|_| !is_served(target)) else { return true };
+            let Some(stop) = monitor.stop.as_ref().filter(|_| !served.contains(target)) else { return true };
             info!(
                 resource = target.resource,
                 group = target.group,
@@ -150,8 +153,9 @@ impl Monitors {
         self.write(|_| dependents);
     }
 
-    fn watch(&self, resource: &ApiResource, client: &Client, stop: &Drain) {
-        let (monitors, client, target) = (self.clone(), client.clone(), resource.target.clone());
+    fn watch(&self, resource: &ApiResource, client: Arc<Client>, stop: &Drain) {
+        let monitors = self.clone();
+        let target = resource.target.clone();
         let collection = Arc::new(Collection { target: target.clone(), kind: resource.kind.clone() });
         stop.spawn_until_drain("garbage-monitor", async move {
             // One whose owners cannot be read is kept without them, so that it is still known to exist or to be gone.
@@ -177,6 +181,7 @@ impl Monitors {
                     if let Some(monitor) = monitors.state.lock().monitors.get_mut(&target) {
                         monitor.is_synced = true;
                     }
+                    monitors.counts.notify(&target, None);
                 }
                 Delta::Changed(event) => {
                     let Some(item) = parse(&event.object) else { return };
@@ -184,6 +189,9 @@ impl Monitors {
                     // The watch of a deleted CRD's objects is left time to deliver their deletions.
                     if target.resource == "customresourcedefinitions" && !is_deleted && !item.is_terminating {
                         monitors.crd_changed.notify_one();
+                    }
+                    if event.kind != RawKind::Modified {
+                        monitors.counts.notify(&target, Some(&item.namespace));
                     }
                     monitors.write(
                         |graph| if is_deleted { graph.record_deletion(item) } else { graph.put(item) },
@@ -204,6 +212,10 @@ impl Visitor for Monitors {
         self.state.lock().monitors.insert(K::collection(), monitor);
         informer.add_event_handler(move |change| {
             let item = Item::cached(&collection, &**change.object());
+            if change.old.is_none() || change.new.is_none() {
+                monitors.counts.notify(&collection.target, Some(&item.namespace));
+            }
+
             monitors
                 .write(|graph| if change.new.is_none() { graph.remove(&item.uid) } else { graph.put(item) });
         });
@@ -216,7 +228,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_kind_that_cannot_be_listed_does_not_block_collection() {
-        let monitors = Monitors::new();
+        let monitors = Monitors::new(Arc::default());
         let broken = Monitor { is_synced: false, since: Instant::now(), stop: None };
         let target = Target { resource: "brokens".to_owned(), ..Target::default() };
         let resource = ApiResource {

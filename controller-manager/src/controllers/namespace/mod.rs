@@ -17,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Preconditions};
 use self::conditions::RemainingContent;
 use crate::context::Context;
 use crate::discovery::{self, ApiResource, Discovery};
+use crate::object_counts::ObjectCounts;
 use crate::pods::Pod;
 use crate::setup::Setup;
 use crate::steps::{Steps, SyncError};
@@ -27,6 +28,8 @@ const WORKERS: usize = 4;
 /// Bounds of the requeue delay while content remains. It grows with the time since deletion.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The upper bound while only finalizers hold the content, whose deletion is watched. A sync lists every resource.
+const MAX_WATCHED_DELAY: Duration = Duration::from_mins(5);
 const FINALIZER: &str = "kubernetes";
 
 pub(super) fn register(setup: &mut Setup) {
@@ -41,11 +44,23 @@ pub(super) fn register(setup: &mut Setup) {
             queue.add(key);
         }
     });
-    let ctx = setup.context(NAME);
-    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Namespace>, ctx, sync);
+
+    let changed = queue.clone();
+    let terminating =
+        setup.caches.namespaces.index(|namespace| namespace.is_terminating().then(|| namespace.name()));
+    setup.object_counts.on_change(move |_, namespace| {
+        let names = namespace.map_or_else(|| terminating.values(), |name| vec![name.to_owned()]);
+        for name in names.into_iter().filter(|name| terminating.count(name) > 0) {
+            changed.add_after(Key::new("", name), MAX_RETRY_DELAY);
+        }
+    });
+
+    let state = (setup.context(NAME), setup.object_counts.clone());
+    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Namespace>, state, sync);
 }
 
-async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
+async fn sync(state: Arc<(Context, Arc<ObjectCounts>)>, key: Key) -> Result<Next, SyncError> {
+    let (ctx, counts) = &*state;
     let Some(mut namespace) = ctx.api::<Namespace>().get(&key).await?.filter(|it| it.is_terminating()) else {
         return Ok(Next::Wait);
     };
@@ -55,7 +70,7 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
     }
 
     let mut steps = Steps::default();
-    let remaining = delete_all_content(&ctx, &namespace).await;
+    let remaining = delete_all_content(ctx, &namespace).await;
     let mut status = namespace.status.clone().unwrap_or_default();
     let changed = conditions::update(&mut status.conditions, &remaining, Timestamp::now());
     if changed || status.phase.as_deref() != Some("Terminating") {
@@ -67,7 +82,10 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, SyncError> {
         let start =
             namespace.metadata.deletion_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         let age = Duration::try_from(Timestamp::now().duration_since(start)).unwrap_or_default();
-        return steps.finish_with(Next::After((age / 8).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)));
+        let is_watched =
+            counts.is_enabled() && remaining.failures.is_empty() && remaining.discovery.is_none();
+        let max_delay = if is_watched { MAX_WATCHED_DELAY } else { MAX_RETRY_DELAY };
+        return steps.finish_with(Next::After((age / 8).clamp(MIN_RETRY_DELAY, max_delay)));
     }
     let spec = namespace.spec.get_or_insert_default();
     spec.finalizers.get_or_insert_default().retain(|finalizer| finalizer != FINALIZER);

@@ -12,10 +12,11 @@ use client::{Client, Error, Next};
 use k8s_openapi::api::admissionregistration::v1::{
     TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
 };
+use tokio::time::Instant;
 
 use self::check::Kind;
 use crate::context::Context;
-use crate::discovery;
+use crate::discovery::ApiResource;
 use crate::setup::Setup;
 
 const NAME: &str = "validatingadmissionpolicy-status-controller";
@@ -58,10 +59,12 @@ async fn sync(ctx: Arc<Context>, policy: Arc<ValidatingAdmissionPolicy>) -> Resu
         return Ok(Next::Wait);
     }
     let spec = policy.spec.clone().unwrap_or_default();
-    let served = discovery::resources(&ctx.client).await?;
+    let start = Instant::now();
     let mut kinds = Vec::new();
     for (group, version, resource) in matched(&spec) {
-        let found = served.iter().find(|one| one.target.group == group && one.target.resource == resource);
+        let is_named =
+            |served: &ApiResource| served.target.group == group && served.target.resource == resource;
+        let found = ctx.mapper.find(start, is_named).await?;
         if let Some(found) = found.filter(|_| kinds.len() < MAX_KINDS) {
             kinds.extend(fetch(&ctx.client, group, version, &found.kind).await?);
         }
@@ -69,7 +72,8 @@ async fn sync(ctx: Arc<Context>, policy: Arc<ValidatingAdmissionPolicy>) -> Resu
     let param = spec.param_kind.clone().unwrap_or_default();
     let (api_version, kind) = (param.api_version.unwrap_or_default(), param.kind.unwrap_or_default());
     let kube_core::GroupVersion { group, version } = &api::group_version(&api_version);
-    let is_served = served.iter().any(|one| one.target.group == *group && one.kind == kind);
+    let is_param = |served: &ApiResource| served.target.group == *group && served.kind == kind;
+    let is_served = !kind.is_empty() && ctx.mapper.find(start, is_param).await?.is_some();
     let params = if is_served { fetch(&ctx.client, group, version, &kind).await? } else { None };
     let warnings = check::warnings(&spec, &kinds, params.as_ref());
     let mut updated = ValidatingAdmissionPolicy::clone(&policy);
