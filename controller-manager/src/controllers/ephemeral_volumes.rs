@@ -3,14 +3,13 @@
 //! Reads pods and claims.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::{Change, Error, Key, Next, Object, WorkQueue};
 use k8s_openapi::api::core::v1::{EphemeralVolumeSource, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
-use crate::context::Context;
+use crate::context::{Context, EVENT_REFRESH_PERIOD};
 use crate::pods::Pod;
 use crate::setup::Setup;
 use crate::steps::Steps;
@@ -18,8 +17,6 @@ use crate::unknown_fields;
 
 const NAME: &str = "ephemeral-volume-controller";
 const COMPONENT: &str = "ephemeral_volume";
-/// The requeue delay while a claim of another owner has the name.
-const CONFLICT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// For each ephemeral volume without a claim of its own: its name, and the claim to create or why that is impossible.
 fn plan(
@@ -73,12 +70,18 @@ pub(super) fn register(setup: &mut Setup) {
             queue.add(change.object().key());
         }
     });
-    setup.watch(&queue, move |change: &Change<PersistentVolumeClaim>, queue, _| {
-        let owner = change.object().controller().filter(|owner| owner.kind == Pod::KIND);
-        if let (None, Some(owner)) = (&change.new, owner) {
-            queue.add(Key::new(change.object().namespace(), &owner.name));
+    setup.watch(&queue, move |change: &Change<PersistentVolumeClaim>, queue, caches| {
+        // A pod may also wait for the name of another owner's claim.
+        let Some(old) = &change.old else { return };
+        if change.new.as_ref().is_none_or(|new| new.controller() != old.controller()) {
+            caches
+                .pods_by_volume_claim
+                .get(&old.key().to_string())
+                .iter()
+                .for_each(|pod| queue.add(pod.key()));
         }
     });
+
     let ctx = setup.context(COMPONENT);
     setup.workers(NAME, 2, &queue).skip_templates().sync_objects(ctx, sync);
 }
@@ -90,7 +93,7 @@ async fn sync(ctx: Arc<Context>, pod: Arc<Pod>) -> Result<Next, Error> {
         let record =
             |error: &str| ctx.warn(&*pod, "FailedBinding", format!("ephemeral volume {volume}: {error}"));
         let Ok(claim) = claim.inspect_err(|error| record(error)) else {
-            next = Next::After(CONFLICT_RETRY_DELAY);
+            next = Next::After(EVENT_REFRESH_PERIOD);
             continue;
         };
         let created = ctx.create(&claim).await;

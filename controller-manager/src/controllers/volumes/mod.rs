@@ -11,28 +11,31 @@ mod plan;
 mod protection;
 mod reclaim;
 mod unused;
+mod waiting;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::volume;
-use client::{Change, Error, Index, Key, Next, Object, WorkQueue, reference};
+use client::{Change, Client, Error, Index, Key, Next, Object, WorkQueue, reference};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::plan::Plan;
+use self::waiting::WaitingClaims;
 use crate::caches::{self, Caches};
-use crate::context::Context;
-use crate::setup::Setup;
-use crate::{live, selection};
+use crate::context::{Context, EVENT_REFRESH_PERIOD};
+use crate::live;
+use crate::setup::{Setup, holds_templates};
+use crate::steps::Steps;
 
 pub(super) use self::protection::{
     register_claim_protection, register_class_protection, register_volume_protection,
 };
 
 const NAME: &str = "persistentvolume-binder-controller";
-/// How often an unbound claim is resynced without an event.
+/// The requeue delay when the cache is behind, so that no event may follow.
 const RESYNC_PERIOD: Duration = Duration::from_secs(15);
 
 pub(super) fn register_binder(setup: &mut Setup) {
@@ -44,21 +47,24 @@ pub(super) fn register_binder(setup: &mut Setup) {
             volume_of(claim).into_iter().for_each(|key| queue.add(key));
         }
     });
-    let changed = queue.clone();
-    let unbound = setup.caches.claims.index(|claim| (!plan::is_bound(claim)).then_some(""));
-    let retry_unbound = move || unbound.get("").iter().for_each(|claim| changed.add(claim.key()));
-    let (changed, retry) = (queue.clone(), retry_unbound.clone());
-    setup.informers.volumes.add_event_handler(move |change| {
-        changed.add(change.object().key());
-        match claim_of(change.object()) {
-            Some(claim) => changed.add(claim),
-            None => retry(),
-        }
+    setup.watch(&queue, |change: &Change<PersistentVolume>, queue, _| {
+        queue.add(change.object().key());
+        claim_of(change.object()).into_iter().for_each(|claim| queue.add(claim));
     });
-    setup.informers.storage_classes.add_event_handler(move |_| retry_unbound());
-    let by_claim =
-        setup.caches.volumes.index_many(|volume| vec![claim_of(volume).unwrap_or_default().to_string()]);
-    let binder = Binder { ctx: setup.context("persistentvolume-controller"), by_claim };
+
+    let binder = Binder {
+        waiting: WaitingClaims::watch(setup, &queue),
+        ctx: setup.context("persistentvolume-controller"),
+        shared_client: setup.shared_client.clone(),
+        by_claim: setup
+            .caches
+            .volumes
+            .index_many(|volume| claim_of(volume).iter().map(Key::to_string).collect()),
+        free_by_class: setup
+            .caches
+            .volumes
+            .index(|volume| is_free(volume).then(|| plan::class_of_volume(volume))),
+    };
     let subject = |caches: &_, key: &_| {
         caches::subject::<PersistentVolumeClaim>(caches, key)
             .or_else(|| caches::subject::<PersistentVolume>(caches, key))
@@ -78,33 +84,97 @@ fn claim_of(volume: &PersistentVolume) -> Option<Key> {
     Some(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default()))
 }
 
+fn is_free(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none())
+}
+
 fn class_of(caches: &Caches, claim: &PersistentVolumeClaim) -> Option<Arc<StorageClass>> {
     caches.storage_classes.get(&Key::new("", volume::class(claim)?))
 }
 
 struct Binder {
     ctx: Context,
-    /// Volumes by the claim that they are bound to or reserved for; free ones under the empty key.
+    shared_client: Client,
+    waiting: WaitingClaims,
+    /// Volumes by the claim that they are bound to or reserved for.
     by_claim: Index<PersistentVolume>,
+    free_by_class: Index<PersistentVolume>,
 }
 
 impl Binder {
     async fn sync(self: Arc<Self>, key: Key) -> Result<Next, Error> {
-        if key.namespace.is_empty() { self.sync_volume(&key).await } else { self.sync_claim(&key).await }
+        if !key.namespace.is_empty() {
+            return self.sync_claim(&key).await;
+        }
+
+        let next = self.sync_volume(&key).await?;
+        self.offer(&key).await?;
+        Ok(next)
+    }
+
+    /// Syncs the waiting claims that a free volume suits, until one has taken it.
+    async fn offer(&self, key: &Key) -> Result<(), Error> {
+        let caches = &self.ctx.caches;
+        let still_free = || caches.volumes.get(key).filter(|volume| is_free(volume));
+        let Some(volume) = still_free() else { return Ok(()) };
+        let class_name = plan::class_of_volume(&volume);
+        let class = caches.storage_classes.get(&Key::new("", class_name));
+        let suits = |claim: &PersistentVolumeClaim| {
+            let offered = std::slice::from_ref(&volume);
+            !plan::waits_for_consumer(claim, class.as_deref())
+                && plan::best_volume(claim, offered, class.as_deref(), &self.reachability(claim)).is_some()
+        };
+
+        let mut steps = Steps::default();
+        for claim in self.waiting.of_class(class_name) {
+            // The workers skip undecodable claims and templates too.
+            if !suits(&claim)
+                || caches.claims.is_unreadable(&claim.key())
+                || holds_templates(caches, &self.shared_client, claim.namespace()).await?
+            {
+                continue;
+            }
+
+            steps.record(self.sync_claim(&claim.key()).await)?;
+            if still_free().is_none() {
+                break;
+            }
+        }
+        steps.finish()
+    }
+
+    /// Tells whether the claim's selected node, if it has one, can use a volume.
+    fn reachability(&self, claim: &PersistentVolumeClaim) -> impl Fn(&PersistentVolume) -> bool + use<> {
+        let node = volume::selected_node(claim).map(|name| self.ctx.caches.node(name));
+        move |volume| match &node {
+            None => true,
+            Some(node) => node.as_ref().is_some_and(|node| volume::is_accessible_from(volume, node)),
+        }
+    }
+
+    /// The volumes that a claim could be bound to.
+    fn volumes_for(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: Option<&StorageClass>,
+    ) -> Vec<Arc<PersistentVolume>> {
+        if let Some(named) = volume_of(claim) {
+            return Vec::from_iter(self.ctx.caches.volumes.get(&named));
+        }
+
+        let mut volumes = self.by_claim.get(&claim.key().to_string());
+        if !plan::waits_for_consumer(claim, class) {
+            volumes.extend(self.free_by_class.get(volume::class(claim).unwrap_or_default()));
+        }
+        volumes
     }
 
     async fn sync_claim(&self, key: &Key) -> Result<Next, Error> {
         let Some(claim) = self.ctx.caches.claims.get(key) else { return Ok(Next::Wait) };
         let class = class_of(&self.ctx.caches, &claim);
-        let node = volume::selected_node(&claim).map(|name| self.ctx.caches.node(name));
-        let is_reachable = |volume: &PersistentVolume| match &node {
-            None => true,
-            Some(node) => node.as_ref().is_some_and(|node| volume::is_accessible_from(volume, node)),
-        };
-        let volumes = match volume_of(&claim) {
-            Some(named) => Vec::from_iter(self.ctx.caches.volumes.get(&named)),
-            None => selection::union(&self.by_claim, &[String::new(), key.to_string()]),
-        };
+        let is_reachable = self.reachability(&claim);
+        let volumes = self.volumes_for(&claim, class.as_deref());
+
         let mut plan = plan::claim(&claim, &volumes, class.as_deref(), &is_reachable);
         if let (Some("Lost"), Some(volume)) = (plan.status.phase.as_deref(), volume_of(&claim)) {
             let live = self.ctx.api::<PersistentVolume>().get(&volume).await?.map(Arc::new);
@@ -137,7 +207,10 @@ impl Binder {
             let updated = PersistentVolumeClaim { status: Some(plan.status), ..current };
             self.ctx.update_status(&updated).await?;
         }
-        Ok(if plan.waits { Next::After(RESYNC_PERIOD) } else { Next::Wait })
+
+        // Claims that were created together do not repeat their Events together.
+        let refresh = || EVENT_REFRESH_PERIOD.mul_f64(rand::random_range(1.0..1.5));
+        Ok(if plan.waits { Next::After(refresh()) } else { Next::Wait })
     }
 
     async fn sync_volume(&self, key: &Key) -> Result<Next, Error> {

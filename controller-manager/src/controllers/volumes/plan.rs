@@ -38,7 +38,7 @@ pub(super) struct Plan {
     pub(super) claim: Option<PersistentVolumeClaim>,
     pub(super) status: PersistentVolumeClaimStatus,
     pub(super) event: Option<(EventType, &'static str, String)>,
-    /// Whether the claim is pending and needs a resync.
+    /// Whether the claim stays pending.
     pub(super) waits: bool,
 }
 
@@ -97,19 +97,35 @@ fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> b
     has.unwrap_or_default() == wants.unwrap_or_default()
 }
 
+/// The volume's StorageClass; empty if it has none.
+pub(super) fn class_of_volume(volume: &PersistentVolume) -> &str {
+    let named = || volume.spec.as_ref()?.storage_class_name.as_deref();
+    annotation(volume, OLD_CLASS).or_else(named).unwrap_or_default()
+}
+
+pub(super) fn is_default(class: &StorageClass) -> bool {
+    DEFAULT_MARKS.iter().any(|mark| annotation(class, mark) == Some("true"))
+}
+
+/// Whether the claim leaves the choice of its class to the cluster.
+pub(super) fn wants_default_class(claim: &PersistentVolumeClaim) -> bool {
+    claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_none())
+        && annotation(claim, OLD_CLASS).is_none()
+        && super::volume_of(claim).is_none()
+}
+
 /// The claim with the newest default class, if it was created while there was none (KEP-3333).
 pub(super) fn with_default_class(
     claim: &PersistentVolumeClaim,
     classes: &[Arc<StorageClass>],
 ) -> Option<PersistentVolumeClaim> {
-    let is_open = claim.spec.as_ref()?.storage_class_name.is_none()
-        && annotation(claim, OLD_CLASS).is_none()
-        && super::volume_of(claim).is_none();
-    let is_default =
-        |class: &&StorageClass| DEFAULT_MARKS.iter().any(|mark| annotation(*class, mark) == Some("true"));
-    let defaults = classes.iter().map(|class| &**class).filter(is_default);
+    if !wants_default_class(claim) {
+        return None;
+    }
+
+    let defaults = classes.iter().map(|class| &**class).filter(|class| is_default(class));
     let (_, name) = defaults.map(|class| (Reverse(pods::created(class)), class.name())).min()?;
-    let mut claim = is_open.then(|| claim.clone())?;
+    let mut claim = claim.clone();
     claim.spec.as_mut()?.storage_class_name = Some(name.to_owned());
     Some(claim)
 }
@@ -127,23 +143,39 @@ fn pending(claim: &PersistentVolumeClaim, event: Option<(EventType, &'static str
     Plan { status, event, waits: true, ..Plan::default() }
 }
 
+/// Whether the claim takes no free volume until the scheduler has selected a node.
+pub(super) fn waits_for_consumer(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> bool {
+    class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"))
+        && selected_node(claim).is_none()
+}
+
+/// The volume to bind to a claim that names none.
+pub(super) fn best_volume<'a>(
+    claim: &PersistentVolumeClaim,
+    volumes: &'a [Arc<PersistentVolume>],
+    class: Option<&StorageClass>,
+    is_reachable: &dyn Fn(&PersistentVolume) -> bool,
+) -> Option<&'a Arc<PersistentVolume>> {
+    let waits = waits_for_consumer(claim, class);
+    let may_have = |volume: &&Arc<PersistentVolume>| {
+        is_bound_to(volume, claim) || !waits && is_reachable(volume) && has_attributes(volume, claim)
+    };
+
+    // A volume with more access modes is left for the claims that need them, even if it is smaller.
+    let modes = |volume: &&Arc<PersistentVolume>| volume.spec.as_ref()?.access_modes.as_ref().map(Vec::len);
+    volume::candidates(claim, volumes).into_iter().filter(may_have).min_by_key(modes)
+}
+
 fn unbound(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],
     class: Option<&StorageClass>,
     is_reachable: &dyn Fn(&PersistentVolume) -> bool,
 ) -> Plan {
-    let delays =
-        class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
-    let waits = delays && selected_node(claim).is_none();
-    let may_have = |volume: &&Arc<PersistentVolume>| {
-        is_bound_to(volume, claim) || !waits && is_reachable(volume) && has_attributes(volume, claim)
-    };
-    // A volume with more access modes is left for the claims that need them, even if it is smaller.
-    let modes = |volume: &&Arc<PersistentVolume>| volume.spec.as_ref()?.access_modes.as_ref().map(Vec::len);
-    if let Some(volume) = volume::candidates(claim, volumes).into_iter().filter(may_have).min_by_key(modes) {
+    if let Some(volume) = best_volume(claim, volumes, class, is_reachable) {
         return bind(volume, claim);
     }
+
     let Some(name) = volume::class(claim) else {
         let message = "no persistent volumes available for this claim and no storage class is set";
         return pending(claim, Some((EventType::Normal, "FailedBinding", message.to_owned())));
@@ -152,7 +184,7 @@ fn unbound(
         let message = format!("storageclass.storage.k8s.io \"{name}\" not found");
         return pending(claim, Some((EventType::Warning, "ProvisioningFailed", message)));
     };
-    if waits {
+    if waits_for_consumer(claim, Some(class)) {
         let message = "waiting for first consumer to be created before binding";
         return pending(claim, Some((EventType::Normal, "WaitForFirstConsumer", message.to_owned())));
     }

@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::volume::{SELECTED_NODE, selected_node};
-use client::{Change, Error, EventType, Key, Next, Object, Target, WorkQueue};
+use client::{Change, Error, EventType, Index, Key, Next, Object, Target, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
 use process::Backoff;
 use serde_json::json;
@@ -26,7 +27,7 @@ use self::command::Command;
 use self::plan::{Observed, Plan, Step};
 use super::{claim_of, expand, volume_of};
 use crate::caches::{self, Caches};
-use crate::context::Context;
+use crate::context::{Context, EVENT_REFRESH_PERIOD};
 use crate::setup::Setup;
 use crate::{live, nodes};
 
@@ -39,16 +40,29 @@ pub(in crate::controllers) fn register(setup: &mut Setup) {
     setup.watch(&queue, move |change: &Change<PersistentVolumeClaim>, queue, caches| {
         for claim in [&change.old, &change.new].into_iter().flatten() {
             if volume::is_requested(claim) {
-                queue.add(Key::new(selected_node(claim).unwrap_or_default(), volume::name(claim)));
+                queue.add(requested_key(claim));
             } else if let Some(key) = volume_of(claim).and_then(|key| key_of(&*caches.volumes.get(&key)?)) {
                 queue.add(key);
             }
         }
     });
-    setup.watch(&queue, move |change: &Change<PersistentVolume>, queue, _| {
-        let sides = [&change.old, &change.new].into_iter().flatten();
-        sides.filter_map(|volume| key_of(volume)).for_each(|key| queue.add(key))
+    setup.watch(&queue, move |change: &Change<PersistentVolume>, queue, caches| {
+        for volume in [&change.old, &change.new].into_iter().flatten() {
+            key_of(volume).into_iter().for_each(|key| queue.add(key));
+
+            let claim = reserved_for(volume).and_then(|key| caches.claims.get(&key));
+            if let Some(claim) = claim.filter(|claim| volume::is_requested(claim)) {
+                queue.add(requested_key(&claim));
+            }
+        }
     });
+
+    let by_class =
+        setup.caches.claims.index(|claim| api::volume::class(claim).filter(|_| volume::is_requested(claim)));
+    setup.watch(&queue, move |change: &Change<StorageClass>, queue, _| {
+        by_class.get(change.object().name()).iter().for_each(|claim| queue.add(requested_key(claim)));
+    });
+
     let (changed, by_node) = (queue.clone(), setup.caches.volumes.index(volume::node));
     setup.informers.nodes.add_event_handler(move |change| {
         let name = change.object().name();
@@ -60,11 +74,19 @@ pub(in crate::controllers) fn register(setup: &mut Setup) {
                 changed.add(Key::new(name, volume));
             }
         }
-        if change.new.is_none() {
+        if change.old.is_none() || change.new.is_none() {
             by_node.get(name).iter().for_each(|volume| changed.add(Key::new(name, volume.name())));
         }
     });
-    let provisioner = Provisioner { ctx: setup.context(volume::PROVISIONER), attempts: Mutex::default() };
+
+    let provisioner = Provisioner {
+        ctx: setup.context(volume::PROVISIONER),
+        reserved: setup
+            .caches
+            .volumes
+            .index_many(|volume| reserved_for(volume).iter().map(Key::to_string).collect()),
+        attempts: Mutex::default(),
+    };
     let subject = |caches: &Caches, key: &Key| {
         let claim = || caches.claims_by_uid.get(key.name.strip_prefix(volume::NAME_PREFIX)?).pop();
         caches::subject::<PersistentVolume>(caches, &Key::new("", &*key.name))
@@ -78,8 +100,21 @@ fn key_of(volume: &PersistentVolume) -> Option<Key> {
     volume::node(volume).map(|node| Key::new(node, volume.name()))
 }
 
+/// The key of the volume that is to be provisioned for a claim.
+fn requested_key(claim: &PersistentVolumeClaim) -> Key {
+    Key::new(selected_node(claim).unwrap_or_default(), volume::name(claim))
+}
+
+/// The claim that an imported or adopted volume waits for.
+fn reserved_for(volume: &PersistentVolume) -> Option<Key> {
+    let uid = volume.spec.as_ref()?.claim_ref.as_ref()?.uid.as_deref();
+    if uid.is_none_or(str::is_empty) && volume::node(volume).is_some() { claim_of(volume) } else { None }
+}
+
 struct Provisioner {
     ctx: Context,
+    /// Volumes by the claim that they are [`reserved_for`].
+    reserved: Index<PersistentVolume>,
     /// The time of the last attempt and the back-off that follows it.
     attempts: Mutex<HashMap<Key, (Instant, Duration)>>,
 }
@@ -97,7 +132,7 @@ impl Provisioner {
                 "ProvisioningFailed",
                 message,
             );
-            return Ok(Next::After(super::RESYNC_PERIOD));
+            return Ok(Next::After(EVENT_REFRESH_PERIOD));
         }
 
         let mut plan = plan::plan(&observed, Timestamp::now());
@@ -134,13 +169,7 @@ impl Provisioner {
             |claim: &&PersistentVolumeClaim| volume::is_requested(claim) && selected_node(claim).is_some();
         let claim = observed.claim.as_deref().filter(is_waiting).filter(|_| observed.volume.is_none())?;
 
-        let is_reserved = |volume: &&Arc<PersistentVolume>| {
-            let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-            reference.is_some_and(|reference| reference.uid.as_deref().unwrap_or_default().is_empty())
-                && volume::node(volume).is_some()
-                && claim_of(volume) == Some(claim.key())
-        };
-        Some((claim, self.ctx.caches.volumes.list().iter().find(is_reserved)?.name().to_owned()))
+        Some((claim, self.reserved.get(&claim.key().to_string()).first()?.name().to_owned()))
     }
 
     /// How long back-off still delays the plan.

@@ -12,7 +12,8 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::command::Command;
 use super::volume::{self, FINALIZER};
-use crate::controllers::volumes::{self, RESYNC_PERIOD, expand};
+use crate::context::EVENT_REFRESH_PERIOD;
+use crate::controllers::volumes::{self, expand};
 use crate::{nodes, pods};
 
 /// How long a released volume waits for its Node to be registered again.
@@ -120,7 +121,11 @@ pub(super) fn plan(observed: &Observed, now: Timestamp) -> Plan {
             if !cleanup.steps.is_empty() {
                 return cleanup;
             }
-            Plan { recheck: Some(RESYNC_PERIOD), ..Plan::default() }.warn(claim, "ProvisioningFailed", why)
+            Plan { recheck: Some(EVENT_REFRESH_PERIOD), ..Plan::default() }.warn(
+                claim,
+                "ProvisioningFailed",
+                why,
+            )
         }
     }
 }
@@ -314,7 +319,7 @@ fn grow_on_node(
     };
     if observed.node.is_none() {
         return Some(failed(
-            Plan { recheck: Some(RESYNC_PERIOD), ..Plan::default() },
+            Plan { recheck: Some(EVENT_REFRESH_PERIOD), ..Plan::default() },
             "the node does not exist",
         ));
     }
