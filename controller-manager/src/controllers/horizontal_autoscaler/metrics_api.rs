@@ -13,7 +13,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::metric::{Metric, MetricError, Reading, Sample, Source, milli};
-use super::scales::{RestMapper, group_version};
+use super::scales::{self, group_version};
+use crate::discovery::RestMapper;
 use crate::live::is_unserved;
 
 /// How long an adapter that does not respond can keep a worker from the other autoscalers.
@@ -77,7 +78,7 @@ impl MetricsApi<'_> {
         if object.kind == "Namespace" && group_version(object).0.is_empty() {
             return Ok("metrics".to_owned());
         }
-        let target = self.mapper.resource(object).await?.target;
+        let target = scales::resource(self.mapper, object).await?.target;
         let dot = if target.group.is_empty() { "" } else { "." };
         Ok(format!("{}{dot}{}/{}", target.resource, target.group, escape(&object.name)))
     }

@@ -5,6 +5,7 @@
 //! federation's template are read in its members.
 
 mod behavior;
+mod idle;
 mod members;
 mod metric;
 mod metrics_api;
@@ -13,17 +14,18 @@ mod replicas;
 mod report;
 mod scales;
 mod selector;
+mod selector_index;
 mod stats;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::Gate;
 use api::selector::Labels;
-use client::{Change, Client, Error, Key, Next, Object, WorkQueue, reference};
+use client::{Change, Client, Error, Index, Key, Next, Object, WorkQueue, reference};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricSpec};
 use parking_lot::Mutex;
@@ -35,13 +37,14 @@ use self::behavior::History;
 use self::metrics_api::MetricsApi;
 use self::plan::{Observed, Plan, Readings};
 use self::report::{Report, is_scaled_to_zero};
-use self::scales::{RestMapper, Scale, group_version};
+use self::scales::{Scale, group_version};
 use self::selector::{Neighbor, SelectionError};
+use self::selector_index::SelectorIndex;
 use crate::context::Context;
 use crate::flags::HorizontalAutoscalerArgs;
 use crate::pods::Pod;
 use crate::setup::{Setup, holds_templates};
-use crate::{caches, live};
+use crate::{caches, live, selection};
 
 const NAME: &str = "horizontalpodautoscaler";
 
@@ -54,9 +57,17 @@ pub(super) fn register(setup: &mut Setup) {
             queue.add(change.object().key());
         }
     });
+
+    let autoscalers = &setup.caches.horizontal_autoscalers;
+    let by_target = autoscalers
+        .index_many(|autoscaler| vec![idle::target_key(autoscaler.namespace(), target(autoscaler))]);
+    let selectors = Arc::new(Mutex::default());
+    idle::watch(setup, &queue, &by_target, selectors.clone());
+
     let controller = Controller {
         ctx: setup.context("horizontal-pod-autoscaler"),
-        mapper: RestMapper::new(setup.client.clone()),
+        by_target,
+        selectors,
         flags: setup.flags.horizontal_autoscaler.clone(),
         states: Mutex::default(),
         shared_client: setup.shared_client.clone(),
@@ -72,7 +83,9 @@ pub(super) fn register(setup: &mut Setup) {
 
 struct Controller {
     ctx: Context,
-    mapper: RestMapper,
+    by_target: Index<HorizontalPodAutoscaler>,
+    /// The selectors in `states`.
+    selectors: Arc<Mutex<SelectorIndex>>,
     flags: HorizontalAutoscalerArgs,
     /// The in-memory state of each autoscaler whose target has been read.
     states: Mutex<HashMap<Key, AutoscalerState>>,
@@ -95,6 +108,15 @@ impl AutoscalerState {
     }
 }
 
+/// The result of one sync.
+struct Outcome {
+    report: Report,
+    /// The number of replicas added.
+    change: i32,
+    /// Whether the autoscaler cannot act until its target or one of its pods changes.
+    is_idle: bool,
+}
+
 /// The group, kind and name of the scale target.
 fn target(autoscaler: &HorizontalPodAutoscaler) -> (&str, &str, &str) {
     let target = &autoscaler.spec.scale_target_ref;
@@ -111,44 +133,50 @@ impl Controller {
     async fn sync(self: Arc<Self>, key: Key) -> Result<Next, Error> {
         let Some(autoscaler) = self.ctx.caches.horizontal_autoscalers.get(&key) else {
             self.states.lock().remove(&key);
+            self.selectors.lock().set(&key, None);
             stats::desired(&key, None);
             return Ok(Next::Wait);
         };
         let is_template = holds_templates(&self.ctx.caches, &self.shared_client, &key.namespace).await?;
         let (start, target) = (Instant::now(), &autoscaler.spec.scale_target_ref);
-        let (report, change) = match Scale::get(&self.ctx.client, &self.mapper, &key.namespace, target).await
-        {
-            Ok(scale) => self.autoscale(&autoscaler, &scale, is_template).await,
-            Err(error) => {
-                // A target that is gone has no pods to claim.
-                if let Some(state) = self.states.lock().get_mut(&key).filter(|_| error.is_not_found()) {
-                    state.selector = None;
+        let Outcome { report, change, is_idle } =
+            match Scale::get(&self.ctx.client, &self.ctx.mapper, &key.namespace, target).await {
+                Ok(scale) => self.autoscale(&autoscaler, &scale, is_template).await,
+                Err(error) => {
+                    // A target that is gone has no pods to claim.
+                    if let Some(state) = self.states.lock().get_mut(&key).filter(|_| error.is_not_found()) {
+                        state.selector = None;
+                        self.selectors.lock().set(&key, None);
+                    }
+                    let mut report = Report::new(&autoscaler, Timestamp::now());
+                    report.failed_get_scale(&error.to_string());
+                    Outcome { report, change: 0, is_idle: error.is_not_found() }
                 }
-                let mut report = Report::new(&autoscaler, Timestamp::now());
-                report.failed_get_scale(&error.to_string());
-                (report, 0)
-            }
-        };
+            };
         stats::desired(&key, Some(report.status.desired_replicas));
         stats::synced(change, report.has_warnings(), start.elapsed());
-        self.publish(&autoscaler, report).await;
-        Ok(Next::After(self.flags.sync_period))
+        let is_published = self.publish(&autoscaler, report).await;
+
+        let waits = is_idle && is_published && idle::is_target_watched(&autoscaler);
+        let period = self.flags.sync_period;
+        Ok(Next::After(if waits { period.max(idle::RESYNC_PERIOD) } else { period }))
     }
 
-    /// Returns the report and the number of replicas added.
+    /// Measures the load, and scales the target if that calls for it.
     async fn autoscale(
         &self,
         autoscaler: &Arc<HorizontalPodAutoscaler>,
         scale: &Scale,
         is_template: bool,
-    ) -> (Report, i32) {
+    ) -> Outcome {
         let (key, current) = (autoscaler.key(), scale.spec_replicas());
         let history = self.load_history(autoscaler, scale);
         let (mut pods, mut durations) = (Vec::new(), Vec::new());
         let mut gap = None;
         // A template is measured where its pods are, so nothing would bring it back from zero.
         let allows_zero = Feature::HPAScaleToZero.is_enabled() && !is_template;
-        let readings = if !plan::needs_metrics(autoscaler, current, allows_zero) {
+        let needs_metrics = plan::needs_metrics(autoscaler, current, allows_zero);
+        let readings = if !needs_metrics {
             Ok(Vec::new())
         } else if is_template {
             self.measure_members(autoscaler, scale, &mut pods, &mut gap).await
@@ -184,6 +212,10 @@ impl Controller {
         {
             stats::computed(&spec.type_, proposal.map(|replicas| replicas - current), took);
         }
+
+        let lacks_pods = !is_template && readings.is_ok() && idle::waits_for_pods(autoscaler, &pods);
+        let is_idle = rescale.is_none() && if needs_metrics { lacks_pods } else { current == 0 };
+
         let mut change = 0;
         if let Some(rescale) = rescale {
             if rescale.replicas == 0 && confirmed.is_ok() {
@@ -215,7 +247,7 @@ impl Controller {
         if let Some(state) = self.states.lock().get_mut(&key) {
             state.history = history;
         }
-        (report, change)
+        Outcome { report, change, is_idle }
     }
 
     /// Stores the target's selector for the ambiguity checks of other autoscalers, and returns this one's history.
@@ -226,6 +258,7 @@ impl Controller {
             _ => plan::resume(autoscaler, scale.spec_replicas(), Timestamp::now(), Instant::now()),
         };
         let selector = selector::parse(scale.selector()).ok();
+        self.selectors.lock().set(&autoscaler.key(), selector.as_ref());
         let state = AutoscalerState { autoscaler: autoscaler.clone(), selector, history: history.clone() };
         states.insert(autoscaler.key(), state);
         history
@@ -242,9 +275,9 @@ impl Controller {
         let (namespace, selector) = (autoscaler.namespace(), scale.selector());
         let metrics = metrics(autoscaler)?;
         let labels = selector::parse(selector)?;
-        *pods = crate::selection::select(&self.ctx.caches.pods_by_label, namespace, &labels);
-        selector::check_exclusive(selector, pods, &self.neighbors(autoscaler))?;
-        let api = MetricsApi { client: &self.ctx.client, mapper: &self.mapper, namespace, selector };
+        *pods = selection::select(&self.ctx.caches.pods_by_label, namespace, &labels);
+        selector::check_exclusive(selector, pods, &self.neighbors(autoscaler, pods))?;
+        let api = MetricsApi { client: &self.ctx.client, mapper: &self.ctx.mapper, namespace, selector };
         let mut readings = Vec::new();
         for spec in metrics {
             let start = Instant::now();
@@ -269,7 +302,7 @@ impl Controller {
         let unmeasured = |why: &str| SelectionError::NoMembers(why.to_owned());
         let locations = self.locator.locate(group, kind, namespace, name);
         let locations = locations.ok_or_else(|| unmeasured("the federation controller has not placed it"))?;
-        let api = MetricsApi { client: &self.ctx.client, mapper: &self.mapper, namespace, selector };
+        let api = MetricsApi { client: &self.ctx.client, mapper: &self.ctx.mapper, namespace, selector };
         let pools;
         (pools, *gap) = members::measure(&api, &locations, metrics).await;
         let (spec_replicas, status_replicas, now) =
@@ -294,12 +327,19 @@ impl Controller {
         let readings;
         (_, *pods, readings) =
             busiest.ok_or_else(|| unmeasured(gap.as_deref().unwrap_or("it has pods in no member")))?;
-        selector::check_exclusive(selector, pods, &self.neighbors(autoscaler))?;
+        selector::check_exclusive(selector, pods, &self.neighbors(autoscaler, pods))?;
         readings
     }
 
-    fn neighbors(&self, autoscaler: &HorizontalPodAutoscaler) -> Vec<Neighbor> {
-        let all = self.ctx.caches.horizontal_autoscalers.in_namespace(autoscaler.namespace());
+    /// The autoscalers that have the same target, or whose target may select one of `pods`.
+    fn neighbors(&self, autoscaler: &HorizontalPodAutoscaler, pods: &[Arc<Pod>]) -> Vec<Neighbor> {
+        let namespace = autoscaler.namespace();
+        let mut all = self.by_target.get(&idle::target_key(namespace, target(autoscaler)));
+        for labels in pods.iter().map(|pod| &pod.labels).collect::<HashSet<_>>() {
+            let keys = self.selectors.lock().candidates(namespace, labels);
+            all.extend(keys.iter().filter_map(|key| self.ctx.caches.horizontal_autoscalers.get(key)));
+        }
+
         let states = self.states.lock();
         let neighbor = |other: &Arc<HorizontalPodAutoscaler>| {
             let key = other.key();
@@ -307,7 +347,7 @@ impl Controller {
             let selector = state.and_then(|state| state.selector.clone());
             Neighbor { key, has_same_target: target(other) == target(autoscaler), selector }
         };
-        all.iter().map(neighbor).collect()
+        selection::distinct(all).iter().map(neighbor).collect()
     }
 
     /// The target's pods as the API server has them. Fails if the autoscaler has changed since it was cached.
@@ -329,7 +369,8 @@ impl Controller {
         if is_same { Ok(()) } else { Err(live::changed(autoscaler)) }
     }
 
-    async fn publish(&self, autoscaler: &HorizontalPodAutoscaler, report: Report) {
+    /// Records the events and writes the status. Returns false if that write has to be retried.
+    async fn publish(&self, autoscaler: &HorizontalPodAutoscaler, report: Report) -> bool {
         for (kind, reason, message) in report.events {
             self.ctx.recorder.event(reference(autoscaler), kind, reason, message);
         }
@@ -337,7 +378,9 @@ impl Controller {
             && !error.is_not_found()
         {
             self.ctx.warn(autoscaler, "FailedUpdateStatus", error.to_string());
+            return false;
         }
+        true
     }
 
     async fn write_status(

@@ -1,54 +1,31 @@
 //! Reads and writes the scale subresource of any kind.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Error, Target, WriteOptions};
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use serde_json::Value;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::discovery::{self, ApiResource};
+use crate::discovery::{ApiResource, RestMapper};
 use crate::live::is_unserved;
 
-/// How long discovery is cached for a kind that it has, and for one that it lacks.
-const HIT_TTL: Duration = Duration::from_secs(60);
+/// How long discovery is cached for a kind that it lacks.
 const MISS_TTL: Duration = Duration::from_secs(1);
 /// Further tries of an update that conflicts with a change to something other than the replicas.
 const CONFLICT_RETRIES: usize = 4;
 
-/// The server's resources, and when they were read.
-type Discovered = (Instant, Vec<ApiResource>);
+/// The resource of an object's kind.
+pub(super) async fn resource(
+    mapper: &RestMapper,
+    object: &CrossVersionObjectReference,
+) -> Result<ApiResource, Error> {
+    let group = group_version(object).0;
+    let kind = &object.kind;
+    let since = Instant::now().checked_sub(MISS_TTL).unwrap_or_else(Instant::now);
 
-/// Maps a kind to its resource by lazily read discovery. Cheap to clone. Upstream: `RESTMapper`.
-#[derive(Clone)]
-pub(super) struct RestMapper {
-    client: Client,
-    known: Arc<Mutex<Option<Discovered>>>,
-}
-
-impl RestMapper {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, known: Arc::default() }
-    }
-
-    pub(super) async fn resource(&self, object: &CrossVersionObjectReference) -> Result<ApiResource, Error> {
-        let (group, kind) = (group_version(object).0, &object.kind);
-        let find = |all: &[ApiResource]| {
-            all.iter().find(|one| one.target.group == group && one.kind == *kind).cloned()
-        };
-        let mut known = self.known.lock().await;
-        let fresh = known.as_ref().map(|(since, all)| (since.elapsed(), find(all)));
-        let found = match fresh {
-            Some((age, found)) if age < if found.is_some() { HIT_TTL } else { MISS_TTL } => found,
-            _ => {
-                let all = discovery::resources(&self.client).await?;
-                find(&known.insert((Instant::now(), all)).1)
-            }
-        };
-        found.ok_or_else(|| Error::Config(format!("no matches for kind {kind:?} in group {group:?}")))
-    }
+    let found = mapper.find(since, |served| served.target.group == group && served.kind == *kind).await?;
+    found.ok_or_else(|| Error::Config(format!("no matches for kind {kind:?} in group {group:?}")))
 }
 
 /// An `autoscaling/v1` Scale as it was read.
@@ -65,7 +42,7 @@ impl Scale {
         namespace: &str,
         object: &CrossVersionObjectReference,
     ) -> Result<Self, Error> {
-        let resource = mapper.resource(object).await?;
+        let resource = resource(mapper, object).await?;
         if !resource.namespaced {
             return Err(Error::Config(format!("{} is cluster-scoped, and cannot be a target", object.kind)));
         }
