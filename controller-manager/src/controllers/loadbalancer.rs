@@ -3,28 +3,37 @@
 //!
 //! Reads Services.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use client::{Error, Index, Next, Object, WorkQueue};
+use client::{Error, Index, Key, Next, Object, WorkQueue};
 use cloud::load_balancers::{ASSIGNED, LoadBalancers, addresses, assignment, external_ips, wants_address};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use parking_lot::Mutex;
 
 use super::load_balancer_conflicts::{BACKOFF, StatusWriter};
+use crate::caches;
 use crate::context::Context;
 use crate::setup::Setup;
 
 const NAME: &str = "service-lb-controller";
-const WANTS_ADDRESS: &str = "wants";
 const HAS_ADDRESS: &str = "has";
+
+/// The Services with a request that could not be met, each with the revision and the failures of its last Events.
+type Unsatisfied = Mutex<BTreeMap<Key, (u64, Vec<String>)>>;
 
 pub(super) fn register(setup: &mut Setup) {
     let Some(balancers) = setup.cloud.load_balancers.clone() else { return };
     let queue = WorkQueue::new();
-    let by_state = setup.caches.services.index_many(states);
-    let (changed, services) = (queue.clone(), by_state.clone());
+    let by_address = setup.caches.services.index_many(address_keys);
+    let unsatisfied = Arc::new(Unsatisfied::default());
+
+    let changed = queue.clone();
+    let holders = by_address.clone();
+    let waiting = unsatisfied.clone();
     setup.informers.services.add_event_handler(move |change| {
         changed.add(change.object().key());
         // A released address may serve a pending Service, and a change may let one share an address or end that.
@@ -33,26 +42,42 @@ pub(super) fn register(setup: &mut Setup) {
         let is_edited = matches!((&change.old, &change.new), (Some(before), Some(after))
             if before.spec != after.spec || before.metadata.annotations != after.metadata.annotations);
         if old.iter().any(|address| is_edited || !new.contains(address)) {
-            services.get(WANTS_ADDRESS).iter().for_each(|service| changed.add(service.key()));
+            waiting.lock().keys().for_each(|key| changed.add(key.clone()));
+            let sharing = old.iter().flat_map(|address| holders.get(&address.to_string()));
+            sharing.for_each(|service| changed.add(service.key()));
         }
     });
     let writer = StatusWriter::new(setup);
     let has_range = setup.flags.has_load_balancer_range();
-    let controller =
-        Controller { ctx: setup.context("service-controller"), by_state, balancers, writer, has_range };
+    let controller = Controller {
+        ctx: setup.context("service-controller"),
+        by_address,
+        unsatisfied,
+        balancers,
+        writer,
+        has_range,
+    };
     // One worker: two would give one address to two Services.
-    setup.workers(NAME, 1, &queue).skip_templates().sync_objects(controller, Controller::sync);
+    setup.workers(NAME, 1, &queue).skip_templates().sync_keys(
+        caches::subject::<Service>,
+        controller,
+        Controller::sync,
+    );
 }
 
-fn states(service: &Service) -> Vec<String> {
-    let has_address = !addresses(service).is_empty() || external_ips(service).next().is_some();
-    let states = [(WANTS_ADDRESS, wants_address(service)), (HAS_ADDRESS, has_address)];
-    states.into_iter().filter(|(_, holds)| *holds).map(|(state, _)| state.to_owned()).collect()
+/// The addresses in a Service's status, and [`HAS_ADDRESS`] if it has those or external IPs.
+fn address_keys(service: &Service) -> Vec<String> {
+    let mut keys: Vec<_> = addresses(service).iter().map(IpAddr::to_string).collect();
+    if !keys.is_empty() || external_ips(service).next().is_some() {
+        keys.push(HAS_ADDRESS.to_owned());
+    }
+    keys
 }
 
 struct Controller {
     ctx: Context,
-    by_state: Index<Service>,
+    by_address: Index<Service>,
+    unsatisfied: Arc<Unsatisfied>,
     balancers: Arc<dyn LoadBalancers>,
     writer: Arc<StatusWriter>,
     /// Without a range, another controller may be reading the Services' annotations.
@@ -60,10 +85,18 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>, service: Arc<Service>) -> Result<Next, Error> {
-        let mut others = if wants_address(&service) { self.by_state.get(HAS_ADDRESS) } else { Vec::new() };
-        others.retain(|other| other.key() != service.key());
+    async fn sync(self: Arc<Self>, key: Key) -> Result<Next, Error> {
+        let Some(service) = self.ctx.caches.services.get(&key) else {
+            self.unsatisfied.lock().remove(&key);
+            return Ok(Next::Wait);
+        };
+
+        // The entry comes first, so that an address that is released during the plan queues the Service again.
+        let reported = self.unsatisfied.lock().entry(key.clone()).or_default().clone();
+        let mut others = if wants_address(&service) { self.by_address.get(HAS_ADDRESS) } else { Vec::new() };
+        others.retain(|other| other.name() != key.name || other.namespace() != key.namespace);
         let plan = self.balancers.plan(&service, &others);
+
         if let Some(addresses) = plan.addresses {
             if self.writer.yields(&self.ctx, &service) {
                 return Ok(Next::After(BACKOFF));
@@ -78,6 +111,16 @@ impl Controller {
             self.write(&service, &addresses).await?;
             record(after);
         }
+
+        let outcome = (service.revision(), plan.failures.clone());
+        if plan.failures.is_empty() {
+            self.unsatisfied.lock().remove(&key);
+        } else if outcome == reported {
+            return Ok(Next::Wait);
+        } else {
+            self.unsatisfied.lock().insert(key, outcome);
+        }
+
         for why in plan.failures {
             let message = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
             self.ctx.warn(&*service, "SyncLoadBalancerFailed", message);

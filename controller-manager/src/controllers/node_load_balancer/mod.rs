@@ -24,6 +24,7 @@ use rand::seq::SliceRandom;
 use self::candidate::Candidate;
 use self::plan::{Assignment, INGRESS, Observed};
 use super::load_balancer_conflicts::{BACKOFF, StatusWriter};
+use crate::batch;
 use crate::context::Context;
 use crate::flags::Flags;
 use crate::object_meta::CachedObject;
@@ -34,6 +35,8 @@ const NAME: &str = "node-load-balancer";
 /// The one key of the queue and the indexes: Services compete for ports, so they are planned together.
 const ALL: &str = "all";
 const BATCH_PERIOD: Duration = Duration::from_millis(250);
+/// Planning a Service costs this many times a read of a cached object.
+const PLAN_COST: usize = 5;
 /// A namespace's status writes in one pass, so that its Services do not delay the others'.
 const MAX_WRITES_PER_NAMESPACE: usize = 16;
 
@@ -47,46 +50,65 @@ pub(super) fn register(setup: &mut Setup) {
         };
         return setup.workers(NAME, 1, &queue).sync_objects(ctx, release);
     }
+
     let queue = WorkQueue::new();
-    let enqueue_if = |queue: &WorkQueue<&'static str>, is_needed: bool| {
-        if is_needed {
-            queue.add_after(ALL, BATCH_PERIOD);
-        }
-    };
-    setup.watch(&queue, move |change: &Change<Service>, queue, _| {
-        enqueue_if(queue, change.old.iter().chain(&change.new).any(|service| is_relevant(service)));
-    });
-    setup.watch(&queue, move |change: &Change<Node>, queue, _| {
-        enqueue_if(
-            queue,
-            change.old.as_deref().map(Candidate::of) != change.new.as_deref().map(Candidate::of),
-        );
-    });
-    setup.watch(&queue, move |change: &Change<Pod>, queue, _| {
-        enqueue_if(
-            queue,
-            change.old.iter().chain(&change.new).any(|pod| claims::host_ports(pod).next().is_some()),
-        );
-    });
-    setup.watch(&queue, move |change: &Change<Namespace>, queue, _| enqueue_if(queue, change.old.is_none()));
-    setup.watch(&queue, move |change: &Change<EndpointSlice>, queue, caches| {
-        for slice in change.old.iter().chain(&change.new) {
-            let name = slice.meta_ref().labels.get("kubernetes.io/service-name");
-            let service = name.and_then(|name| caches.services.get(&Key::new(slice.namespace(), name)));
-            enqueue_if(
-                queue,
-                slice.namespace() == INGRESS || service.is_some_and(|service| plan::is_local(&service)),
-            );
-        }
-    });
+    let services = setup.caches.services.index(|service| is_relevant(service).then_some(ALL));
+    watch(setup, &queue, services.clone());
+
     let controller = Controller {
-        services: setup.caches.services.index(|service| is_relevant(service).then_some(ALL)),
+        services,
         pods: setup.caches.pods.index(|pod| claims::host_ports(pod).next().map(|_| ALL)),
         flags: setup.flags.clone(),
         writer: StatusWriter::new(setup),
         ctx,
     };
     setup.workers(NAME, 1, &queue).sync_keys(|_, _| None, controller, Controller::sync);
+}
+
+/// Queues a pass after each change that the plan reads. The more Services it has, the more changes share one pass.
+fn watch(setup: &mut Setup, queue: &WorkQueue<&'static str>, services: Index<Service>) {
+    let enqueue = move |queue: &WorkQueue<&'static str>| {
+        queue.add_after(ALL, BATCH_PERIOD.max(batch::delay(services.count(ALL) * PLAN_COST)));
+    };
+
+    // Clients should soon lose the address of a node that is down.
+    setup.watch(queue, |change: &Change<Node>, queue, _| {
+        if change.old.as_deref().map(Candidate::of) != change.new.as_deref().map(Candidate::of) {
+            queue.add_after(ALL, BATCH_PERIOD);
+        }
+    });
+
+    let on_service = enqueue.clone();
+    setup.watch(queue, move |change: &Change<Service>, queue, _| {
+        if change.old.iter().chain(&change.new).any(|service| is_relevant(service)) {
+            on_service(queue);
+        }
+    });
+
+    let on_pod = enqueue.clone();
+    setup.watch(queue, move |change: &Change<Pod>, queue, _| {
+        if change.old.iter().chain(&change.new).any(|pod| claims::host_ports(pod).next().is_some()) {
+            on_pod(queue);
+        }
+    });
+
+    // A Service that is cached before its Namespace has been skipped.
+    let on_namespace = enqueue.clone();
+    setup.watch(queue, move |change: &Change<Namespace>, queue, caches| {
+        if change.old.is_none() && !caches.services.in_namespace(change.object().name()).is_empty() {
+            on_namespace(queue);
+        }
+    });
+
+    setup.watch(queue, move |change: &Change<EndpointSlice>, queue, caches| {
+        for slice in change.old.iter().chain(&change.new) {
+            let name = slice.meta_ref().labels.get("kubernetes.io/service-name");
+            let service = name.and_then(|name| caches.services.get(&Key::new(slice.namespace(), name)));
+            if slice.namespace() == INGRESS || service.is_some_and(|service| plan::is_local(&service)) {
+                enqueue(queue);
+            }
+        }
+    });
 }
 
 /// Whether the Service has, wants or had an address beside its cluster IPs.
