@@ -8,12 +8,13 @@ use client::{Change, Error, Key, Object, WorkQueue};
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
 
 use crate::caches::Shared;
 use crate::context::Context;
+use crate::object_meta::CachedObject;
 use crate::setup::Setup;
 use crate::steps::{Steps, is_transient};
 use crate::{controller_ref, live, selection, template_hash, unknown_fields};
@@ -138,13 +139,24 @@ pub(crate) async fn claim<O: Object>(
 }
 
 /// Enqueues the owner of a changed revision; for an orphan, all that might adopt it.
-pub(crate) fn watch<O: Object + Shared>(setup: &mut Setup, queue: &WorkQueue<Key>) {
-    setup.watch(queue, |change: &Change<ControllerRevision>, queue, caches| {
+pub(crate) fn watch<O: Object + Shared>(
+    setup: &mut Setup,
+    queue: &WorkQueue<Key>,
+    selector: fn(&O) -> Option<&LabelSelector>,
+) {
+    setup.watch(queue, move |change: &Change<ControllerRevision>, queue, caches| {
         let namespace = change.object().namespace();
         match change.object().controller() {
             Some(owner) if owner.kind == O::KIND => queue.add(Key::new(namespace, &owner.name)),
             Some(_) => {}
-            None => O::cache(caches).in_namespace(namespace).iter().for_each(|owner| queue.add(owner.key())),
+            None => {
+                let labels = change.object().meta_ref().labels;
+                for owner in O::cache(caches).in_namespace(namespace) {
+                    if selector(&owner).is_some_and(|selector| selection::may_select(selector, labels)) {
+                        queue.add(owner.key());
+                    }
+                }
+            }
         }
     });
 }

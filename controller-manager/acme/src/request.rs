@@ -196,13 +196,22 @@ fn hosts<'a>(ingress: &'a Ingress, secret: &str) -> Vec<&'a String> {
         .collect()
 }
 
+/// The IngressClass that an Ingress names; `None` if it relies on the default.
+pub(crate) fn class_name(ingress: &Ingress) -> Option<&str> {
+    annotation(ingress, "kubernetes.io/ingress.class")
+        .or_else(|| ingress.spec.as_ref()?.ingress_class_name.as_deref())
+}
+
+pub(crate) fn is_default(class: &IngressClass) -> bool {
+    annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true")
+}
+
 /// Whether the built-in ingress serves the Ingress's class, or every default class if it has none.
 fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
-    let name = annotation(ingress, "kubernetes.io/ingress.class")
-        .or_else(|| ingress.spec.as_ref()?.ingress_class_name.as_deref());
+    let name = class_name(ingress);
     let applies = |class: &&IngressClass| match name {
         Some(name) => class.name() == name,
-        None => annotation(*class, "ingressclass.kubernetes.io/is-default-class") == Some("true"),
+        None => is_default(class),
     };
     let mut classes = classes.iter().map(|class| &**class).filter(applies).peekable();
     classes.peek().is_some()

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use api::selector::Labels;
-use client::{Change, Error, Next, Object, WorkQueue};
+use client::{Change, Error, Next, Object};
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 
 use crate::context::Context;
+use crate::object_meta::CachedObject;
 use crate::setup::Setup;
+use crate::{batch, selection};
 
 const NAME: &str = "clusterrole-aggregation-controller";
 
@@ -37,13 +39,24 @@ fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<ClusterRole> {
     (!is_same).then(|| ClusterRole { rules: Some(rules), ..role.clone() })
 }
 
+fn may_include(role: &ClusterRole, part: &ClusterRole) -> bool {
+    let mut selectors =
+        role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
+    selectors.any(|selector| selection::may_select(selector, part.meta_ref().labels))
+}
+
 pub(super) fn register(setup: &mut Setup) {
-    let queue = WorkQueue::new();
-    setup.watch(&queue, move |_: &Change<ClusterRole>, queue, caches| {
-        // Any role may be part of any other.
-        let made = caches.cluster_roles.list().into_iter().filter(|role| role.aggregation_rule.is_some());
-        made.for_each(|role| queue.add(role.key()));
+    let queue =
+        super::queue_where(&mut setup.informers.cluster_roles, |role| role.aggregation_rule.is_some());
+    let aggregated = setup.caches.cluster_roles.index(|role| role.aggregation_rule.as_ref().map(|_| ""));
+    setup.watch(&queue, move |change: &Change<ClusterRole>, queue, _| {
+        for role in aggregated.get("") {
+            if change.old.iter().chain(&change.new).any(|part| may_include(&role, part)) {
+                batch::add(queue, role.key(), role.rules.as_ref().map_or(0, Vec::len));
+            }
+        }
     });
+
     let ctx = setup.context(NAME);
     setup.workers(NAME, 1, &queue).sync_objects(ctx, sync);
 }

@@ -68,8 +68,13 @@ pub fn start_with(
     });
     let ingresses = ingresses.start(drain);
     let (changed, all) = (queue.clone(), ingresses.clone());
-    let classes = Informer::<IngressClass>::new(shared).on_change(move |_| {
-        all.list().iter().flat_map(|ingress| request::secrets(ingress)).for_each(|key| changed.add(key));
+    let classes = Informer::<IngressClass>::new(shared).on_change(move |change| {
+        let name = client::Object::name(&**change.object());
+        let is_default = change.old.iter().chain(&change.new).any(|class| request::is_default(class));
+
+        let mut affected = all.list();
+        affected.retain(|ingress| request::class_name(ingress).map_or(is_default, |class| class == name));
+        affected.iter().flat_map(|ingress| request::secrets(ingress)).for_each(|key| changed.add(key));
     });
     let changed = queue.clone();
     let secrets = Informer::<Secret>::new(shared)

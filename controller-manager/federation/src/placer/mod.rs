@@ -87,7 +87,8 @@ pub(crate) async fn start(
         StoreEvent::Changed(id) => due.add(id),
         StoreEvent::Reset => wake.notify_one(),
     });
-    let hub = watch_hub(client, &shared, &notify, drain);
+    let changed_policies = WorkQueue::new();
+    let hub = watch_hub(client, &shared, &notify, changed_policies.clone(), drain);
     tokio::join!(hub.namespaces.synced(), hub.policies.synced(), hub.placements.synced());
     let (syncers, index, reports) = (RwLock::default(), Mutex::default(), Id::queue());
     let placer = Arc::new(Placer {
@@ -104,6 +105,13 @@ pub(crate) async fn start(
     });
     locator.0.get_or_init(|| Arc::downgrade(&placer));
     placer.run(drain);
+
+    let resyncing = placer.clone();
+    changed_policies.run("federation-policy-changes", 1, drain, move |namespace: String| {
+        resyncing.resync_namespace(&namespace);
+        std::future::ready(Ok(Next::Wait))
+    });
+
     let mut members = placer.fleet.subscribe();
     loop {
         placer.start_syncers();
@@ -118,9 +126,17 @@ pub(crate) async fn start(
     }
 }
 
-fn watch_hub(client: Client, shared: &Client, notify: &Notifier, drain: &Drain) -> Hub {
+/// Starts the caches of the hub. `changed_policies` gets the namespace of each policy whose spec changes.
+fn watch_hub(
+    client: Client,
+    shared: &Client,
+    notify: &Notifier,
+    changed_policies: WorkQueue<String>,
+    drain: &Drain,
+) -> Hub {
     let (names, seen) = watch::channel(BTreeSet::new());
-    let (of_namespaces, of_policies, of_placements) = (notify.clone(), notify.clone(), notify.clone());
+    let of_namespaces = notify.clone();
+    let of_placements = notify.clone();
     let namespaces = Informer::<Namespace>::new(shared).labels(&format!("{TEMPLATES_LABEL}=true")).on_change(
         move |change| {
             let name = change.object().name();
@@ -134,7 +150,7 @@ fn watch_hub(client: Client, shared: &Client, notify: &Notifier, drain: &Drain) 
         let [old, new] =
             [&change.old, &change.new].map(|side| side.as_ref().map(|it| it.object.metadata.generation));
         if old != new {
-            of_policies(StoreEvent::Reset);
+            changed_policies.add_after(change.object().object.namespace().to_owned(), RESYNC_DELAY);
         }
     });
     let catalog = Arc::new(Catalog::default());
@@ -264,6 +280,15 @@ impl Placer {
         for policy in self.hub.policies.list() {
             self.policy_statuses.add_after(policy.object.namespace().to_owned(), RESYNC_DELAY);
         }
+    }
+
+    /// Enqueues the templates and policies of one namespace, beyond which a policy has no effect.
+    fn resync_namespace(&self, namespace: &str) {
+        self.hub.templates.find(namespace, |id, _| {
+            self.plans.add(id.clone());
+            None::<()>
+        });
+        self.policy_statuses.add_after(namespace.to_owned(), RESYNC_DELAY);
     }
 
     /// Decides about one template from the caches and assigns the members their tasks. Never waits for a member.

@@ -38,7 +38,9 @@ const RETENTION: SignedDuration = SignedDuration::from_hours(1);
 const PENDING_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 /// Bounds of the retry delay after a denied SubjectAccessReview or unusable CA files.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MAX_SIGNING_DELAY: Duration = Duration::from_secs(60);
+/// A request that may not be approved stays for a day. Upstream's back-off ends at the same delay.
+const MAX_APPROVAL_DELAY: Duration = Duration::from_secs(1000);
 
 /// What to do about a request for a certificate.
 enum SigningAction {
@@ -89,12 +91,12 @@ fn is_collectable(object: &CertificateSigningRequest, now: Timestamp) -> bool {
 }
 
 /// A retry delay equal to the request's age: a role binding or a renewed key may arrive just after it.
-fn retry(object: &CertificateSigningRequest) -> Next {
+fn retry(object: &CertificateSigningRequest, max_delay: Duration) -> Next {
     let age = object.metadata.creation_timestamp.as_ref().map(|time| Timestamp::now().duration_since(time.0));
     Next::After(
         age.and_then(|age| Duration::try_from(age).ok())
             .unwrap_or_default()
-            .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            .clamp(MIN_RETRY_DELAY, max_delay),
     )
 }
 
@@ -151,7 +153,7 @@ async fn approve(ctx: Arc<Context>, object: Arc<CertificateSigningRequest>) -> R
             return Ok(Next::Wait);
         }
     }
-    Ok(if approvals.is_empty() { Next::Wait } else { retry(&object) })
+    Ok(if approvals.is_empty() { Next::Wait } else { retry(&object, MAX_APPROVAL_DELAY) })
 }
 
 async fn is_allowed(
@@ -205,7 +207,7 @@ async fn issue(signer: Arc<Signer>, object: Arc<CertificateSigningRequest>) -> R
             Ok(signed) => signed,
             Err(error) => {
                 warn!(request = %object.key(), error = format!("{error:#}"), "cannot sign a certificate");
-                return Ok(retry(&object));
+                return Ok(retry(&object, MAX_SIGNING_DELAY));
             }
         },
     };

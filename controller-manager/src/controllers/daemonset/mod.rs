@@ -68,7 +68,7 @@ pub(super) fn register(setup: &mut Setup) {
             sets.list().iter().for_each(|set| soon(set.key()));
         }
     });
-    history::watch::<DaemonSet>(setup, &queue);
+    history::watch::<DaemonSet>(setup, &queue, |set| Some(&set.spec.as_ref()?.selector));
     let controller = Controller { ctx: setup.context(NAME), failures: Mutex::default() };
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(controller, Controller::sync);
     super::template_history::register_daemon_sets(setup, NAME, HASH_LABEL);

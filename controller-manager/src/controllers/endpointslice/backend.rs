@@ -35,16 +35,19 @@ pub(in crate::controllers) fn watch(setup: &mut Setup, queue: &WorkQueue<Key>) {
         }
         let old =
             change.old.iter().filter(|old| change.new.as_ref().is_none_or(|new| new.labels != old.labels));
-        for pod in old.chain(&change.new) {
-            for service in selection::candidates(&caches.services_by_selector, pod.namespace(), &pod.labels) {
-                let required = selector(&service);
-                if required.is_some_and(|required| selection::has_all(&pod.labels, required)) {
-                    let size = selection::estimate(&caches.pods_by_label, pod.namespace(), required);
-                    batch::add(queue, service.key(), size);
-                }
-            }
-        }
+        old.chain(&change.new).for_each(|pod| enqueue_services(pod, queue, caches));
     });
+}
+
+/// Enqueues the Services that select a pod.
+pub(super) fn enqueue_services(pod: &Pod, queue: &WorkQueue<Key>, caches: &Caches) {
+    for service in selection::candidates(&caches.services_by_selector, pod.namespace(), &pod.labels) {
+        let required = selector(&service);
+        if required.is_some_and(|required| selection::has_all(&pod.labels, required)) {
+            let size = selection::estimate(&caches.pods_by_label, pod.namespace(), required);
+            batch::add(queue, service.key(), size);
+        }
+    }
 }
 
 /// Enqueues a Service when one of its slices with this `manager` changes.

@@ -47,14 +47,19 @@ pub(super) fn register(setup: &mut Setup) {
 
 /// Endpoints show their node's zone, and topology hints depend on the capacity of all nodes.
 fn watch_nodes(setup: &mut Setup, queue: &WorkQueue<Key>) {
-    let (queue, services) = (queue.clone(), setup.caches.services.clone());
-    let with_hints = services.index(|service| topology::is_requested(service).then_some(""));
+    let queue = queue.clone();
+    let caches = setup.caches.clone();
+    let with_hints = caches.services.index(|service| topology::is_requested(service).then_some(""));
     setup.informers.nodes.add_event_handler(move |change| {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         let moved = old.zip(new).is_some_and(|(old, new)| topology::zone(old) != topology::zone(new));
         if moved || old.and_then(topology::capacity) != new.and_then(topology::capacity) {
-            let affected = if moved { services.list() } else { with_hints.get("") };
-            affected.iter().for_each(|service| queue.add(service.key()));
+            with_hints.get("").iter().for_each(|service| queue.add(service.key()));
+        }
+
+        if moved {
+            let pods = caches.pods_by_node.get(change.object().name());
+            pods.iter().for_each(|pod| backend::enqueue_services(pod, &queue, &caches));
         }
     });
 }

@@ -39,7 +39,7 @@ pub(super) fn register(setup: &mut Setup) {
             batch::add(queue, key, caches.pods_by_owner.count(&owner.uid));
         }
     });
-    history::watch::<StatefulSet>(setup, &queue);
+    history::watch::<StatefulSet>(setup, &queue, |set| Some(&set.spec.as_ref()?.selector));
     retention::watch(setup, &queue);
     let ctx = setup.context(NAME);
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
