@@ -3,6 +3,8 @@
 mod autoscaler;
 mod clocks;
 mod extreme;
+mod growth;
+mod live_server;
 mod load_balancer;
 mod provider;
 mod rejections;
@@ -13,6 +15,7 @@ mod storage;
 mod templates;
 mod unknown_fields;
 mod unserved_apis;
+mod waiting_claims;
 
 use serde_json::{Value, json};
 

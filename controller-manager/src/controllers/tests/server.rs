@@ -198,7 +198,7 @@ struct Server {
     writes: Mutex<Vec<String>>,
 }
 
-fn failure(code: u16, reason: &str, target: &Target) -> Error {
+pub(super) fn failure(code: u16, reason: &str, target: &Target) -> Error {
     let status = json!({"code": code, "reason": reason, "details": {"name": target.name}});
     Error::Api(serde_json::from_value(status).unwrap())
 }
@@ -207,7 +207,7 @@ pub(super) fn resource_of(kind: &str) -> Option<&'static Arc<api::Resource>> {
     api::builtin().iter().find(|resource| resource.kind == kind)
 }
 
-fn raw(value: Value) -> Raw {
+pub(super) fn raw(value: Value) -> Raw {
     value.to_string().into()
 }
 
