@@ -5,8 +5,8 @@ use client::{Key, Object};
 use crate::nft::{Family, NftError, Table};
 use crate::pods::attachments::Attachment;
 use crate::policy::gate::Gate;
-use crate::policy::{self, BuiltIns, Observed, Renderer};
-use crate::problems::{ByObject, Kind, Problems};
+use crate::policy::{self, BuiltIns, Observed, PolicyCache};
+use crate::problems::{Kind, Problems};
 use crate::services::{Rendered, Services};
 
 /// The most culprits of one kind that one sync searches for. The next sync finds further ones.
@@ -59,11 +59,9 @@ impl Suspects {
             &self.node,
             self.attachments.as_deref(),
         );
-        let mut renderer = Renderer { problems: &mut Problems::default(), found: &mut ByObject::new() };
         let mut tables = Family::ALL.map(policy::table);
-        for table in &mut tables {
-            table.set(&Key::new("", ""), gate.render(table.family(), &self.built_ins, &mut renderer));
-        }
+        let mut cache = PolicyCache::default();
+        gate.render(&self.built_ins, &mut cache, &mut Problems::default(), &mut policy::set_in(&mut tables));
         tables.iter().map(Table::replacement).collect()
     }
 }

@@ -16,8 +16,8 @@ use crate::pods::attachments::Attachment;
 use crate::pods::topology::Topology;
 use crate::pods::{Nodes, rules as pods};
 use crate::policy::gate::{self, Gate, OpenLinks};
-use crate::policy::{self, BuiltIns, ingress};
-use crate::problems::{ByObject, Kind, Problem, Problems};
+use crate::policy::{self, BuiltIns, PolicyCache, ingress};
+use crate::problems::{Kind, Problem, Problems};
 use crate::reserved::{Reserved, ReservedArgs};
 use crate::services::{Claims, Draw, Exposure, LocalNode, Services};
 
@@ -27,6 +27,7 @@ pub struct Rules {
     services: [Services; 2],
     pods: [Table; 2],
     policy: [Table; 2],
+    policy_cache: PolicyCache,
     /// Only the services tables are managed.
     services_only: bool,
     has_wireguard: bool,
@@ -57,6 +58,7 @@ impl Rules {
             services: Family::ALL.map(|family| Services::new(family, reserved.to_vec())),
             pods: Family::ALL.map(pods::table),
             policy: Family::ALL.map(policy::table),
+            policy_cache: PolicyCache::default(),
             services_only: false,
             has_wireguard: false,
             pods_known: false,
@@ -174,7 +176,7 @@ impl Rules {
             self.built_ins.ingress = replicas;
         }
         if pending.policies || has_ingress_moved || !self.policies_known {
-            self.update_policies(cluster, &internal_owner("(policies)"));
+            self.update_policies(cluster);
         }
         for table in &mut self.policy {
             let gated = if self.gated { gate::arm(nodes.own_ranges(), table.family()) } else { Vec::new() };
@@ -248,20 +250,21 @@ impl Rules {
         self.problems.set(Kind::Pod, key, pod, found);
     }
 
-    fn update_policies(&mut self, cluster: &Cluster, owner: &Key) {
+    fn update_policies(&mut self, cluster: &Cluster) {
         let observed = cluster.policies();
         // The first policy closes new links already while the cluster's pods are being listed.
         self.gated = observed.as_ref().is_none_or(|observed| !observed.policies.is_empty());
         let Some(observed) = observed else { return };
         self.policies_known = true;
+
         let gate = Gate::new(observed, &self.local_node.node, self.attachments.as_deref());
-        self.open_links = gate.open_links();
-        let mut found = ByObject::new();
-        let mut renderer = policy::Renderer { problems: &mut self.problems, found: &mut found };
-        for table in &mut self.policy {
-            table.set(owner, gate.render(table.family(), &self.built_ins, &mut renderer));
+        let mut set = policy::set_in(&mut self.policy);
+        if let Some(found) =
+            gate.render(&self.built_ins, &mut self.policy_cache, &mut self.problems, &mut set)
+        {
+            self.problems.replace(Kind::NetworkPolicy, found);
         }
-        self.problems.replace(Kind::NetworkPolicy, found);
+        self.open_links = gate.open_links(&self.policy_cache);
     }
 
     /// Sets the runtime's attachments for the next update of policies. Returns whether they changed.
@@ -340,6 +343,7 @@ impl Rules {
         }
         // A table never drops a chain, and the rejected rule may be in one that only a culprit needs.
         self.services = self.services.each_ref().map(Services::emptied);
+        self.policy_cache.invalidate();
         let services = cluster.services.list().iter().map(|service| service.key()).collect();
         let everything = Pending { services, nodes: true, policies: true, ..Pending::default() };
         self.render(cluster, &everything, nodes, batch);

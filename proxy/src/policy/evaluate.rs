@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use api::selector::Labels;
 use client::Object;
@@ -56,6 +56,33 @@ pub(super) enum Overrun {
 }
 
 impl Budget {
+    /// What the next policy may use. Half of the steps stay for younger policies, whatever this one does.
+    pub(super) fn for_one_policy(&self) -> Self {
+        Self { steps: self.steps - self.steps / 2, ..*self }
+    }
+
+    pub(super) fn minus(&self, other: &Self) -> Self {
+        Self {
+            ranges: self.ranges - other.ranges,
+            spans: self.spans - other.spans,
+            peers: self.peers - other.peers,
+            steps: self.steps - other.steps,
+        }
+    }
+
+    /// Pays for an earlier evaluation, if that would certainly succeed with this budget too.
+    pub(super) fn charge(&mut self, cost: &Self, dependencies: &Dependencies) -> bool {
+        let offered = self.for_one_policy();
+        let suffices = cost.ranges + dependencies.blocks <= offered.ranges
+            && cost.spans <= offered.spans
+            && cost.peers <= offered.peers
+            && cost.steps <= offered.steps;
+        if suffices {
+            *self = self.minus(cost);
+        }
+        suffices
+    }
+
     fn spend(&mut self, on: Overrun, count: usize, times: usize) -> Result<(), Overrun> {
         let left = match on {
             Overrun::Ranges => &mut self.ranges,
@@ -71,10 +98,74 @@ impl Budget {
 /// The peers and ports that an isolated pod allows in one direction.
 #[derive(Debug, Default)]
 pub(super) struct Allowed {
-    pub ranges: Vec<(IpNet, Rc<[PortSpan]>)>,
+    pub ranges: Vec<(IpNet, Arc<[PortSpan]>)>,
     pub pods: BTreeSet<IpAddr>,
     /// Single ports, as in a [`PortSpan`].
     pub ports: BTreeSet<(IpAddr, u32)>,
+    /// The ports of cluster DNS and the ingress. No budget limits them, so a pod's policies share their elements.
+    pub built_in_ports: BTreeSet<(IpAddr, u32)>,
+}
+
+impl Allowed {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pods.is_empty() && self.ports.is_empty() && !self.needs_merging()
+    }
+
+    pub(super) fn needs_merging(&self) -> bool {
+        !self.ranges.is_empty() || !self.built_in_ports.is_empty()
+    }
+}
+
+/// What an evaluation has read, beside its policy, its targets and the built-ins.
+#[derive(Debug, Default)]
+pub(super) struct Dependencies {
+    /// The namespace selector and pod selector of each peer.
+    selectors: Vec<(Option<Labels>, Labels)>,
+    /// A named port was resolved at the pods within a range.
+    reads_all_pods: bool,
+    /// The most ranges of one rule's ipBlocks. The budget must cover them even if they get no element.
+    blocks: usize,
+}
+
+impl Dependencies {
+    /// The steps that the evaluation spends on a pod, or `None` if the pod may be a peer. It `is_neighbour` if it is in
+    /// the policy's namespace.
+    pub(super) fn steps_for_pod(
+        &self,
+        pod: &PeerPod,
+        is_neighbour: bool,
+        namespace_labels: Option<&BTreeMap<String, String>>,
+    ) -> Option<isize> {
+        let mut steps = 0;
+        for (namespaces, pods) in &self.selectors {
+            let is_candidate = namespaces.as_ref().map_or(is_neighbour, |namespaces| {
+                namespace_labels.is_some_and(|labels| namespaces.matches(labels))
+            });
+            if is_candidate && pods.matches(pod.labels()) {
+                return None;
+            }
+            steps += if is_candidate { weight(pods) } else { 0 };
+        }
+        isize::try_from(steps).ok().filter(|_| !self.reads_all_pods)
+    }
+
+    /// The steps that the evaluation spends on a namespace, or `None` if the change between its old and new `labels`
+    /// selects other peers.
+    pub(super) fn steps_for_namespace(
+        &self,
+        labels: [Option<&BTreeMap<String, String>>; 2],
+        has_peers: bool,
+    ) -> Option<isize> {
+        let mut steps = 0;
+        for namespaces in self.selectors.iter().filter_map(|(namespaces, _)| namespaces.as_ref()) {
+            let selects = |side: usize| labels[side].is_some_and(|labels| namespaces.matches(labels));
+            if has_peers && selects(0) != selects(1) {
+                return None;
+            }
+            steps += weight(namespaces);
+        }
+        isize::try_from(steps).ok()
+    }
 }
 
 /// The peers of one rule.
@@ -101,6 +192,7 @@ pub(super) struct Evaluation<'a, 'b> {
     pub index: &'b PeerIndex<'a>,
     pub namespace: &'a str,
     pub budget: &'b mut Budget,
+    pub dependencies: Dependencies,
 }
 
 impl<'a> Evaluation<'a, '_> {
@@ -109,7 +201,7 @@ impl<'a> Evaluation<'a, '_> {
         &mut self,
         spec: &NetworkPolicySpec,
         targets: &[AddressedPod<'a>],
-    ) -> Result<Vec<Rc<Allowed>>, Overrun> {
+    ) -> Result<Vec<Arc<Allowed>>, Overrun> {
         let mut all: Vec<_> = targets.iter().map(|_| Allowed::default()).collect();
         for rule in spec.ingress.iter().flatten() {
             let (peers, ports) = (self.peers(rule.from.as_deref())?, Ports::of(rule.ports.as_deref()));
@@ -123,7 +215,7 @@ impl<'a> Evaluation<'a, '_> {
                 self.allow_ranges(&peers.ranges, spans, 1, allowed)?;
             }
         }
-        Ok(all.into_iter().map(Rc::new).collect())
+        Ok(all.into_iter().map(Arc::new).collect())
     }
 
     /// The egress traffic that each of `targets` allows, which is the same for all.
@@ -131,7 +223,7 @@ impl<'a> Evaluation<'a, '_> {
         &mut self,
         spec: &NetworkPolicySpec,
         targets: &[AddressedPod<'a>],
-    ) -> Result<Vec<Rc<Allowed>>, Overrun> {
+    ) -> Result<Vec<Arc<Allowed>>, Overrun> {
         let (mut allowed, times, index) = (Allowed::default(), targets.len(), self.index);
         for rule in spec.egress.iter().flatten() {
             let (peers, ports) = (self.peers(rule.to.as_deref())?, Ports::of(rule.ports.as_deref()));
@@ -146,6 +238,7 @@ impl<'a> Evaluation<'a, '_> {
                 continue;
             }
             // A named port resolves separately at each destination pod.
+            self.dependencies.reads_all_pods |= !peers.ranges.is_empty();
             let inside = peers.ranges.iter().flat_map(|range| {
                 let from =
                     &index.pods[index.pods.partition_point(|(address, _)| *address < range.network())..];
@@ -156,7 +249,7 @@ impl<'a> Evaluation<'a, '_> {
                 self.allow_pods(&[peer.0], &spans, times, &mut allowed)?;
             }
         }
-        let allowed = Rc::new(allowed);
+        let allowed = Arc::new(allowed);
         Ok(vec![allowed; times])
     }
 
@@ -174,6 +267,7 @@ impl<'a> Evaluation<'a, '_> {
                 let ranges = block_ranges(block, family, limit).ok_or(Overrun::Ranges)?;
                 self.budget.spend(Overrun::Steps, ranges.len(), 1)?;
                 found.ranges.extend(ranges);
+                self.dependencies.blocks = self.dependencies.blocks.max(found.ranges.len());
             } else {
                 self.select(peer, &mut found)?;
             }
@@ -185,6 +279,7 @@ impl<'a> Evaluation<'a, '_> {
         let (index, dns) = (self.index, PeerPod::cluster_dns());
         let Some(pods) = selector(peer.pod_selector.as_ref()) else { return Ok(()) };
         let mut selected_namespaces = vec![self.namespace];
+        let mut namespace_selector = None;
         let mut identities = index.ingress_identities.iter().filter(|one| pods.matches(&one.labels));
         if peer.namespace_selector.is_some() {
             let Some(namespaces) = selector(peer.namespace_selector.as_ref()) else { return Ok(()) };
@@ -192,6 +287,7 @@ impl<'a> Evaluation<'a, '_> {
             let selected = index.namespaces.iter().filter(|(_, labels)| namespaces.matches(labels));
             selected_namespaces = selected.map(|(name, _)| *name).collect();
             found.has_ingress |= identities.any(|one| namespaces.matches(&one.namespace_labels));
+            namespace_selector = Some(namespaces);
         } else {
             found.has_ingress |= identities.any(|one| one.namespace == self.namespace);
         }
@@ -203,6 +299,8 @@ impl<'a> Evaluation<'a, '_> {
             self.budget.spend(Overrun::Steps, candidates.len(), weight)?;
             found.pods.extend(candidates.iter().filter(|(_, pod)| pods.matches(pod.labels())));
         }
+
+        self.dependencies.selectors.push((namespace_selector, pods));
         Ok(())
     }
 
@@ -252,7 +350,7 @@ impl<'a> Evaluation<'a, '_> {
         if ranges.is_empty() || spans.is_empty() {
             return Ok(());
         }
-        let spans: Rc<[PortSpan]> = ranges::merged(spans).into();
+        let spans: Arc<[PortSpan]> = ranges::merged(spans).into();
         let elements: usize = spans.iter().copied().map(ranges::weight).sum();
         self.budget.spend(Overrun::Ranges, ranges.len() * elements, times)?;
         self.budget.spend(Overrun::Spans, spans.len(), times)?;
@@ -287,7 +385,7 @@ impl<'a> Evaluation<'a, '_> {
             if ports.numbered.iter().any(|range| (range.0..=range.1).contains(&port))
                 || [("http", 80), ("https", 443)].into_iter().any(is_named)
             {
-                allowed.ports.insert((address, port));
+                allowed.built_in_ports.insert((address, port));
             }
         }
         Ok(())
@@ -311,7 +409,7 @@ impl<'a> Evaluation<'a, '_> {
                 };
                 let addresses = self.index.dns.iter().filter(is_peer);
                 allowed
-                    .ports
+                    .built_in_ports
                     .extend(addresses.flat_map(|address| [(*address, port), (*address, translated)]));
             }
         }

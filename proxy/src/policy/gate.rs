@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use client::Key;
 use ipnet::IpNet;
 
-use super::{BuiltIns, EGRESS, INGRESS, Observed, PeerPod, Policies, Renderer};
+use super::{BuiltIns, EGRESS, INGRESS, Observed, PeerPod, PolicyCache, Renderer, SetElements};
 use crate::nft::{Element, Family};
 use crate::pods::attachments::Attachment;
+use crate::problems::{ByObject, Problems};
 
 /// The open links, each with its pod's addresses if a policy selects the pod.
 pub(crate) type OpenLinks = BTreeMap<String, Vec<IpAddr>>;
@@ -25,7 +27,6 @@ pub(crate) fn arm(ranges: &[IpNet], family: Family) -> Vec<Element> {
 /// The observed state, corrected with the runtime's view of this node's pods.
 pub(crate) struct Gate<'a> {
     observed: Observed,
-    policies: Policies,
     node: &'a str,
     /// `None` if the links are unknown: then only a pod's status can open the gate.
     attachments: Option<&'a [Attachment]>,
@@ -48,24 +49,34 @@ impl<'a> Gate<'a> {
             *pod = Arc::new(pod.at(own.map_or(&kept, |attachment| &attachment.addresses)));
             local.push(pod.clone());
         }
-        Self { policies: Policies::new(&observed), observed, node, attachments, local, reused }
+        Self { observed, node, attachments, local, reused }
     }
 
-    /// The policies' elements, and those that open the gate for the pods they account for.
+    /// Sets the policies' elements, and those that open the gate for the pods they account for. Returns the policies'
+    /// problems if they may have changed.
     pub(crate) fn render(
         &self,
-        family: Family,
         built_ins: &BuiltIns,
-        renderer: &mut Renderer<'_>,
-    ) -> Vec<Element> {
-        let mut elements = renderer.render(&self.observed, &self.policies, self.node, family, built_ins);
+        policies: &mut PolicyCache,
+        problems: &mut Problems,
+        set: &mut SetElements<'_>,
+    ) -> Option<ByObject> {
+        let found = Renderer { node: self.node, problems }.render(&self.observed, built_ins, policies, set);
+        for family in Family::ALL {
+            set(family, &Key::new("", "(links)"), self.link_elements(family, policies));
+        }
+        found
+    }
+
+    fn link_elements(&self, family: Family, policies: &PolicyCache) -> Vec<Element> {
+        let mut elements = Vec::new();
         if self.attachments.is_none() {
             let reported = self.local.iter().filter_map(|pod| pod.address(family));
             elements.extend(reported.map(|address| Element::member("open-addresses", address.to_string())));
         }
-        for (attachment, pod) in self.open() {
+        for (attachment, pod) in self.open(policies) {
             let link = format!("{:?}", attachment.link);
-            if let Some(pod) = pod.filter(|pod| self.policies.isolates(pod, &EGRESS)) {
+            if let Some(pod) = pod.filter(|pod| policies.isolates(pod, &EGRESS)) {
                 elements.push(Element::member("egress-links", &link));
                 let source = pod.address(family).map(|address| format!("{link} . {address}"));
                 elements.extend(source.map(|key| Element::member("egress-sources", key)));
@@ -76,12 +87,12 @@ impl<'a> Gate<'a> {
         let reused: Vec<_> = self.reused.iter().filter(|ip| Family::of(**ip) == family).collect();
         for pod in self.observed.pods.iter().filter(|pod| !reused.is_empty() && !pod.is_on(self.node)) {
             let Some(remote) = pod.address(family) else { continue };
-            if self.policies.isolates(pod, &INGRESS) {
+            if policies.isolates(pod, &INGRESS) {
                 elements.extend(
                     reused.iter().map(|from| Element::member("reused", format!("{from} . {remote}"))),
                 );
             }
-            if self.policies.isolates(pod, &EGRESS) {
+            if policies.isolates(pod, &EGRESS) {
                 elements
                     .extend(reused.iter().map(|to| Element::member("reused", format!("{remote} . {to}"))));
             }
@@ -89,10 +100,9 @@ impl<'a> Gate<'a> {
         elements
     }
 
-    pub(crate) fn open_links(&self) -> OpenLinks {
-        let is_selected =
-            |pod| [&INGRESS, &EGRESS].iter().any(|direction| self.policies.isolates(pod, direction));
-        let links = self.open().map(|(attachment, pod)| {
+    pub(crate) fn open_links(&self, policies: &PolicyCache) -> OpenLinks {
+        let is_selected = |pod| [&INGRESS, &EGRESS].iter().any(|direction| policies.isolates(pod, direction));
+        let links = self.open(policies).map(|(attachment, pod)| {
             let addresses =
                 if pod.is_some_and(is_selected) { attachment.addresses.clone() } else { Vec::new() };
             (attachment.link.clone(), addresses)
@@ -101,7 +111,7 @@ impl<'a> Gate<'a> {
     }
 
     /// The open links. A link opens once its pod's labels are known, or at once in a namespace without policies.
-    fn open(&self) -> impl Iterator<Item = (&Attachment, Option<&PeerPod>)> {
+    fn open(&self, policies: &PolicyCache) -> impl Iterator<Item = (&Attachment, Option<&PeerPod>)> {
         self.attachments.into_iter().flatten().filter_map(|attachment| {
             // A pod's rules cover one sandbox.
             let is_covered = |pod: &PeerPod| {
@@ -110,7 +120,7 @@ impl<'a> Gate<'a> {
             let pod = self.local.iter().map(Arc::as_ref).find(|pod| pod.owns(attachment) && is_covered(pod));
             let has_policies = match attachment.is_anonymous() {
                 true => !self.observed.policies.is_empty(),
-                false => self.policies.0.contains_key(&attachment.namespace),
+                false => policies.by_namespace.contains_key(&attachment.namespace),
             };
             (pod.is_some() || !has_policies).then_some((attachment, pod))
         })

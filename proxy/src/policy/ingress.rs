@@ -27,7 +27,7 @@ const MAX_IDENTITIES: usize = 32;
 const MAX_LISTENERS: usize = 256;
 
 /// A pod that the ingress counts as.
-#[derive(Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(super) struct Identity {
     pub namespace: String,
     #[serde(default)]

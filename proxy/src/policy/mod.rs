@@ -1,6 +1,7 @@
 //! NetworkPolicies (`networking.k8s.io/v1`) as elements of a table with fixed rules: which pods are isolated, and which
 //! peers and ports they allow. The counterpart of kube-network-policies.
 
+mod cache;
 mod chains;
 mod evaluate;
 pub(crate) mod gate;
@@ -10,24 +11,26 @@ mod peer;
 mod ranges;
 mod shards;
 mod share;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 
-use api::selector::Labels;
-use client::Object;
+use client::{Key, Object};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+pub(crate) use cache::PolicyCache;
+use cache::{Evaluated, Policies, Policy, Verdict};
 pub use chains::table;
-use evaluate::{AddressedPod, Allowed, Budget, Evaluation, Overrun, PeerIndex};
+use evaluate::{AddressedPod, Allowed, Budget, Dependencies, Evaluation, Overrun, PeerIndex};
 pub use peer::PeerPod;
 use share::fair_share;
 
-use crate::nft::{Element, Family};
+use crate::nft::{Element, Family, Table};
 use crate::problems::{self, ByObject, Kind, Problem, Problems};
 
 /// The most interval elements on one node, in each family. The namespaces share them fairly.
@@ -49,6 +52,8 @@ pub const TABLE: &str = "windlass-policy";
 
 /// The sets of one direction. Keys begin with the other side's address, then the isolated pod's.
 struct Direction {
+    /// The position in [`DIRECTIONS`].
+    index: usize,
     /// The direction's name in `spec.policyTypes`.
     policy_type: &'static str,
     isolated: &'static str,
@@ -58,6 +63,7 @@ struct Direction {
 }
 
 const INGRESS: Direction = Direction {
+    index: 0,
     policy_type: "Ingress",
     isolated: "isolated-ingress",
     pods: "ingress-pods",
@@ -65,12 +71,25 @@ const INGRESS: Direction = Direction {
     ranges: "ingress-ranges",
 };
 const EGRESS: Direction = Direction {
+    index: 1,
     policy_type: "Egress",
     isolated: "isolated-egress",
     pods: "egress-pods",
     ports: "egress-ports",
     ranges: "egress-ranges",
 };
+const DIRECTIONS: [Direction; 2] = [INGRESS, EGRESS];
+
+impl Direction {
+    fn pod_element(&self, peer: IpAddr, pod: IpAddr) -> Element {
+        Element::member(self.pods, format!("{peer} . {pod}"))
+    }
+
+    fn port_elements(&self, (peer, port): (IpAddr, u32), pod: IpAddr) -> impl Iterator<Item = Element> {
+        let ports = ranges::to_nft((port, port)).into_iter();
+        ports.map(move |port| Element::member(self.ports, format!("{peer} . {pod} . {port}")))
+    }
+}
 
 /// The inputs of the policy table.
 #[derive(Clone, Debug, Default)]
@@ -84,56 +103,21 @@ pub struct Observed {
 }
 
 /// The built-ins that policies can select although they are not pods.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct BuiltIns {
     /// The addresses at which the node serves cluster DNS.
     pub dns: Vec<IpAddr>,
     pub ingress: ingress::Replicas,
 }
 
-/// The policies of each namespace, the oldest first.
-struct Policies(BTreeMap<String, Vec<Policy>>);
-
-struct Policy {
-    object: Arc<NetworkPolicy>,
-    pods: Labels,
-}
-
-impl Policies {
-    fn new(observed: &Observed) -> Self {
-        let mut all: Vec<_> = observed.policies.iter().collect();
-        all.sort_by_key(|policy| policy.metadata.creation_timestamp.as_ref().map(|time| time.0));
-        let mut by_namespace = BTreeMap::<String, Vec<Policy>>::new();
-        for object in all {
-            let pods = object.spec.as_ref().and_then(|spec| evaluate::selector(spec.pod_selector.as_ref()));
-            let policy = pods.map(|pods| Policy { object: object.clone(), pods });
-            by_namespace.entry(object.namespace().to_owned()).or_default().extend(policy);
-        }
-        Self(by_namespace)
-    }
-
-    fn isolates(&self, pod: &PeerPod, direction: &Direction) -> bool {
-        let mut policies = self.0.get(pod.namespace()).into_iter().flatten();
-        policies.any(|policy| policy.spec(direction).is_some() && policy.pods.matches(pod.labels()))
-    }
-}
-
-impl Policy {
-    /// The spec, if the policy applies to `direction`. The API server defaults `policyTypes`, so it is never empty.
-    fn spec(&self, direction: &Direction) -> Option<&NetworkPolicySpec> {
-        let spec = self.object.spec.as_ref()?;
-        spec.policy_types
-            .iter()
-            .flatten()
-            .any(|policy_type| policy_type == direction.policy_type)
-            .then_some(spec)
-    }
-}
+/// Replaces the elements that an owner has in the table of a family.
+pub(crate) type SetElements<'a> = dyn FnMut(Family, &Key, Vec<Element>) + 'a;
 
 /// The traffic that each policy allows, by direction and by the isolated pod's address.
-type Isolated<'a> = [BTreeMap<IpAddr, Vec<(&'a NetworkPolicy, Rc<Allowed>)>>; 2];
+type Isolated<'a> = [BTreeMap<IpAddr, Vec<(&'a NetworkPolicy, &'a Allowed)>>; 2];
 
-/// The elements and problems of one namespace, and what they have used of its [`Budget`].
+/// The merged elements and the problems of one namespace, and what they have used of its [`Budget`].
+#[derive(Default)]
 struct RenderedNamespace {
     elements: Vec<Element>,
     found: ByObject,
@@ -143,155 +127,239 @@ struct RenderedNamespace {
 
 /// The elements for the pods of `node`.
 pub fn render(observed: &Observed, node: &str, family: Family) -> Vec<Element> {
-    let mut renderer = Renderer { problems: &mut Problems::default(), found: &mut ByObject::new() };
-    renderer.render(observed, &Policies::new(observed), node, family, &BuiltIns::default())
+    let mut all = BTreeSet::new();
+    let mut collect = |of: Family, _: &Key, elements: Vec<Element>| {
+        all.extend(elements.into_iter().filter(|_| of == family));
+    };
+
+    let mut renderer = Renderer { node, problems: &mut Problems::default() };
+    renderer.render(observed, &BuiltIns::default(), &mut PolicyCache::default(), &mut collect);
+    Vec::from_iter(all)
+}
+
+/// Writes elements to the tables of both families.
+pub(crate) fn set_in(tables: &mut [Table; 2]) -> impl FnMut(Family, &Key, Vec<Element>) {
+    |family, owner, elements| tables[family as usize].set(owner, elements)
 }
 
 /// Renders the policies of each namespace within a budget of its own.
-pub(crate) struct Renderer<'a> {
+///
+/// A policy owns the elements for its single peers, which the table merges. Ranges must not overlap in the kernel, so
+/// those of all policies are merged here, and have one owner.
+struct Renderer<'a> {
+    node: &'a str,
     /// The back-offs and quarantines of policies.
-    pub problems: &'a mut Problems,
-    /// Receives the problems of policies that are not enforced as written.
-    pub found: &'a mut ByObject,
+    problems: &'a mut Problems,
 }
 
 impl Renderer<'_> {
-    /// Renders the elements for the pods of `node`.
+    /// Sets the elements that may have changed since `cache` was last used. Unless none has, returns the problems of
+    /// the policies that are not enforced as written.
     fn render(
         &mut self,
         observed: &Observed,
-        policies: &Policies,
-        node: &str,
-        family: Family,
         built_ins: &BuiltIns,
-    ) -> Vec<Element> {
-        let index = peer_index(observed, family, built_ins);
-        let mut render = |namespace: &str, ranges, spans| {
-            let renderer = Renderer { problems: self.problems, found: &mut ByObject::new() };
-            renderer.render_namespace(&index, (namespace, &policies.0[namespace]), node, ranges, spans)
-        };
-        let mut all: Vec<_> = policies
-            .0
-            .keys()
-            .map(|namespace| (namespace, render(namespace, MAX_RANGES, MAX_SPANS)))
-            .collect();
-        let ranges = fair_share(all.iter().map(|(_, one)| one.ranges), MAX_RANGES).unwrap_or(MAX_RANGES);
-        let spans = fair_share(all.iter().map(|(_, one)| one.spans), MAX_NODE_SPANS).unwrap_or(MAX_SPANS);
-        for (namespace, one) in all.iter_mut().filter(|(_, one)| one.ranges > ranges || one.spans > spans) {
-            *one = render(namespace, ranges, spans);
+        cache: &mut PolicyCache,
+        set: &mut SetElements<'_>,
+    ) -> Option<ByObject> {
+        let indexes = Family::ALL.map(|family| peer_index(observed, family, built_ins));
+        let removed = cache.update(observed, self.node, built_ins, &indexes[0]);
+        for key in &removed {
+            Family::ALL.into_iter().for_each(|family| set(family, key, Vec::new()));
         }
-        let mut elements = Vec::new();
-        let unsharded = fair_share(all.iter().map(|(_, one)| one.ranges), shards::MAX_UNSHARDED_RANGES);
-        for (_, mut one) in all {
-            if unsharded.is_some_and(|share| one.ranges > share) {
-                shards::spread(&mut one.elements);
+
+        let mut is_changed = !removed.is_empty();
+        for (namespace, policies) in &mut cache.by_namespace {
+            for index in &indexes {
+                self.evaluate_namespace(index, namespace, policies, MAX_RANGES, MAX_SPANS);
             }
-            elements.extend(one.elements);
-            for (key, (object, problems)) in one.found {
-                self.found.entry(key).or_insert_with(|| (object, BTreeSet::new())).1.extend(problems);
+            is_changed |=
+                policies.values().flat_map(|policy| &policy.states).any(|state| state.needs_install);
+        }
+        if !is_changed {
+            return None;
+        }
+
+        let mut found = ByObject::new();
+        for index in &indexes {
+            let merged = self.render_family(index, cache, &mut found);
+            set(index.family, &Key::new("", "(policies)"), merged);
+            install(index.family, cache, set);
+        }
+        Some(found)
+    }
+
+    /// Holds each namespace to its share of the node's limits, and returns the merged elements.
+    fn render_family(
+        &mut self,
+        index: &PeerIndex<'_>,
+        cache: &mut PolicyCache,
+        found: &mut ByObject,
+    ) -> Vec<Element> {
+        let family = index.family;
+        let mut all = Vec::new();
+        for (namespace, policies) in &mut cache.by_namespace {
+            if policies.values().any(|policy| policy.states[family as usize].evaluated.is_some()) {
+                let rendered = merge(policies, family, MAX_RANGES);
+                all.push((namespace, policies, rendered));
+            }
+        }
+
+        let ranges = fair_share(all.iter().map(|(.., one)| one.ranges), MAX_RANGES).unwrap_or(MAX_RANGES);
+        let spans = fair_share(all.iter().map(|(.., one)| one.spans), MAX_NODE_SPANS).unwrap_or(MAX_SPANS);
+        for (namespace, policies, rendered) in &mut all {
+            if rendered.ranges > ranges || rendered.spans > spans {
+                self.evaluate_namespace(index, namespace, policies, ranges, spans);
+                *rendered = merge(policies, family, ranges);
+            }
+        }
+
+        let mut elements = Vec::new();
+        let unsharded = fair_share(all.iter().map(|(.., one)| one.ranges), shards::MAX_UNSHARDED_RANGES);
+        for (.., mut rendered) in all {
+            if unsharded.is_some_and(|share| rendered.ranges > share) {
+                shards::spread(&mut rendered.elements);
+            }
+            elements.extend(rendered.elements);
+            for (key, (object, problems)) in rendered.found {
+                found.entry(key).or_insert_with(|| (object, BTreeSet::new())).1.extend(problems);
             }
         }
         elements
     }
 
-    fn render_namespace<'a>(
-        mut self,
-        index: &PeerIndex<'a>,
-        (namespace, policies): (&str, &'a [Policy]),
-        node: &str,
+    /// Evaluates the policies whose last results do not hold, the oldest first.
+    fn evaluate_namespace(
+        &mut self,
+        index: &PeerIndex<'_>,
+        namespace: &str,
+        policies: &mut Policies,
         ranges: usize,
         spans: usize,
-    ) -> RenderedNamespace {
+    ) {
         let pods = index.by_namespace.get(namespace).into_iter().flatten();
-        let local_pods: Vec<_> = pods.filter(|(_, pod)| pod.is_on(node)).copied().collect();
+        let local_pods: Vec<_> = pods.filter(|(_, pod)| pod.is_on(self.node)).copied().collect();
         let limits = Budget {
             ranges,
             spans,
             peers: MAX_PEERS.max(PORTS_PER_PEER * local_pods.len() * index.pods.len()),
             steps: MAX_STEPS + STEPS_PER_OBJECT * (index.pods.len() + index.namespaces.len()),
         };
-        let (mut budget, mut isolated, mut elements) = (limits, Isolated::default(), Vec::new());
-        for policy in policies {
-            if let Err(problem) =
-                self.evaluate(index, policy, &local_pods, &limits, &mut budget, &mut isolated)
-            {
-                problems::record(self.found, &*policy.object, problem);
+
+        let mut budget = limits;
+        for policy in policies.values_mut() {
+            if policy.states[index.family as usize].reuse(&mut budget) {
+                continue;
             }
-        }
-        for (direction, pods) in [INGRESS, EGRESS].iter().zip(isolated) {
-            for (pod, allowed) in pods {
-                self.write(direction, pod, &allowed, &mut budget.ranges, &mut elements);
-            }
-        }
-        RenderedNamespace {
-            elements,
-            found: std::mem::take(self.found),
-            ranges: ranges - budget.ranges,
-            spans: spans - budget.spans,
+
+            let targets: Vec<_> = local_pods.iter().filter(|(_, pod)| policy.selects(pod)).copied().collect();
+            let evaluated = (!targets.is_empty()).then(|| Evaluated {
+                targets: targets.iter().map(|(address, _)| *address).collect(),
+                outcome: self.evaluate(index, policy, &targets, &limits, &mut budget),
+            });
+            policy.states[index.family as usize].set(evaluated);
         }
     }
 
-    /// A policy that fails still isolates its pods, and allows nothing.
     fn evaluate<'a>(
         &mut self,
         index: &PeerIndex<'a>,
         policy: &'a Policy,
-        local_pods: &[AddressedPod<'a>],
+        targets: &[AddressedPod<'a>],
         limits: &Budget,
         budget: &mut Budget,
-        isolated: &mut Isolated<'a>,
-    ) -> Result<(), Problem> {
-        let targets: Vec<_> =
-            local_pods.iter().filter(|(_, pod)| policy.pods.matches(pod.labels())).copied().collect();
-        if targets.is_empty() {
-            return Ok(());
-        }
-        let specs = [INGRESS, EGRESS].map(|direction| policy.spec(&direction));
-        for (pods, _) in isolated.iter_mut().zip(specs).filter(|(_, spec)| spec.is_some()) {
-            targets.iter().for_each(|(address, _)| _ = pods.entry(*address).or_default());
-        }
-        if let Some(problem) = self.problems.quarantine_cause(Kind::NetworkPolicy, &policy.object.key()) {
+    ) -> Result<Verdict, Problem> {
+        let key = policy.object.key();
+        if let Some(problem) = self.problems.quarantine_cause(Kind::NetworkPolicy, &key) {
             return Err(problem);
         }
-        // Half of the steps stay for younger policies, whatever this one does.
-        let reserved_steps = budget.steps / 2;
-        let mut own = Budget { steps: budget.steps - reserved_steps, ..*budget };
-        let outcome = self.problems.contain(Kind::NetworkPolicy, &policy.object.key(), || {
-            let mut evaluation = Evaluation { index, namespace: policy.object.namespace(), budget: &mut own };
-            let ingress = specs[0].map(|spec| evaluation.ingress(spec, &targets)).transpose()?;
-            let egress = specs[1].map(|spec| evaluation.egress(spec, &targets)).transpose()?;
-            Ok::<_, Overrun>([ingress, egress])
+
+        let offered = budget.for_one_policy();
+        let mut left = offered;
+        let outcome = self.problems.contain(Kind::NetworkPolicy, &key, || {
+            let namespace = policy.object.namespace();
+            let mut evaluation =
+                Evaluation { index, namespace, budget: &mut left, dependencies: Dependencies::default() };
+            let ingress = policy.spec(&INGRESS).map(|spec| evaluation.ingress(spec, targets)).transpose()?;
+            let egress = policy.spec(&EGRESS).map(|spec| evaluation.egress(spec, targets)).transpose()?;
+            Ok::<_, Overrun>(([ingress, egress], evaluation.dependencies))
         });
-        budget.steps = own.steps + reserved_steps;
-        let outcome =
+
+        // A policy that fails has used its steps, but gets no elements.
+        let cost = offered.minus(&left);
+        budget.steps -= cost.steps;
+        let (allowed, dependencies) =
             outcome.ok_or_else(Problem::panicked)?.map_err(|overrun| limit_problem(overrun, limits))?;
-        for (pods, allowed) in isolated.iter_mut().zip(outcome) {
-            for ((address, _), allowed) in targets.iter().zip(allowed.into_iter().flatten()) {
-                pods.entry(*address).or_default().push((&policy.object, allowed));
+        *budget = Budget { steps: budget.steps, ..left };
+
+        let allowed = allowed.map(|allowed| {
+            let by_pod = targets.iter().map(|(address, _)| *address).zip(allowed.into_iter().flatten());
+            by_pod.filter(|(_, allowed)| !allowed.is_empty()).collect()
+        });
+        Ok(Verdict { allowed, cost, dependencies })
+    }
+}
+
+/// Sets the own elements of the policies that were evaluated anew.
+fn install(family: Family, cache: &mut PolicyCache, set: &mut SetElements<'_>) {
+    for policy in cache.by_namespace.values_mut().flat_map(Policies::values_mut) {
+        let state = &mut policy.states[family as usize];
+        if std::mem::take(&mut state.needs_install) {
+            let verdict = state.evaluated.as_ref().and_then(|evaluated| evaluated.outcome.as_ref().ok());
+            set(family, &policy.object.key(), verdict.map(Verdict::elements).unwrap_or_default());
+        }
+    }
+}
+
+/// Merges the policies of a namespace, which were evaluated with a budget of `max_ranges`. A policy that has failed
+/// still isolates its pods, and allows nothing.
+fn merge(policies: &Policies, family: Family, max_ranges: usize) -> RenderedNamespace {
+    let mut rendered = RenderedNamespace::default();
+    let mut isolated = Isolated::default();
+    let mut spare = max_ranges;
+
+    for policy in policies.values() {
+        let Some(evaluated) = &policy.states[family as usize].evaluated else { continue };
+        for (pods, _) in isolated.iter_mut().zip(policy.directions).filter(|(_, applies)| *applies) {
+            evaluated.targets.iter().for_each(|address| _ = pods.entry(*address).or_default());
+        }
+
+        match &evaluated.outcome {
+            Err(problem) => problems::record(&mut rendered.found, &*policy.object, problem.clone()),
+            Ok(verdict) => {
+                spare -= verdict.cost.ranges;
+                rendered.spans += verdict.cost.spans;
+                for (pods, by_pod) in isolated.iter_mut().zip(&verdict.allowed) {
+                    for (address, allowed) in by_pod.iter().filter(|(_, allowed)| allowed.needs_merging()) {
+                        pods.entry(*address).or_default().push((&policy.object, allowed));
+                    }
+                }
             }
         }
-        *budget = Budget { steps: budget.steps, ..own };
-        Ok(())
     }
 
+    for (direction, pods) in DIRECTIONS.iter().zip(isolated) {
+        for (pod, allowed) in pods {
+            rendered.write(direction, pod, &allowed, &mut spare);
+        }
+    }
+    RenderedNamespace { ranges: max_ranges - spare, ..rendered }
+}
+
+impl RenderedNamespace {
     fn write(
         &mut self,
         direction: &Direction,
         pod: IpAddr,
-        allowed: &[(&NetworkPolicy, Rc<Allowed>)],
+        allowed: &[(&NetworkPolicy, &Allowed)],
         spare: &mut usize,
-        elements: &mut Vec<Element>,
     ) {
-        elements.push(Element::member(direction.isolated, pod.to_string()));
+        self.elements.push(Element::member(direction.isolated, pod.to_string()));
         // A pod can always reach itself.
-        let pods: BTreeSet<_> = allowed.iter().flat_map(|(_, rules)| &rules.pods).chain([&pod]).collect();
-        elements.extend(pods.iter().map(|peer| Element::member(direction.pods, format!("{peer} . {pod}"))));
-        let ports: BTreeSet<_> = allowed.iter().flat_map(|(_, rules)| &rules.ports).collect();
-        for (peer, port) in ports {
-            let keys =
-                ranges::to_nft((*port, *port)).into_iter().map(|port| format!("{peer} . {pod} . {port}"));
-            elements.extend(keys.map(|key| Element::member(direction.ports, key)));
-        }
+        self.elements.push(direction.pod_element(pod, pod));
+        let ports: BTreeSet<_> = allowed.iter().flat_map(|(_, rules)| &rules.built_in_ports).collect();
+        self.elements.extend(ports.into_iter().flat_map(|port| direction.port_elements(*port, pod)));
+
         let mut by_range = BTreeMap::<IpNet, Vec<_>>::new();
         for (range, spans) in allowed.iter().flat_map(|(_, rules)| &rules.ranges) {
             by_range.entry(*range).or_default().extend_from_slice(spans);
@@ -300,14 +368,15 @@ impl Renderer<'_> {
         for (range, spans) in disjoint {
             let keys =
                 spans.into_iter().flat_map(ranges::to_nft).map(|ports| format!("{range} . {pod} . {ports}"));
-            elements.extend(keys.map(|key| Element::member(direction.ranges, key)));
+            self.elements.extend(keys.map(|key| Element::member(direction.ranges, key)));
         }
+
         for (policy, _) in allowed.iter().filter(|(_, rules)| !is_complete && !rules.ranges.is_empty()) {
             let message = format!(
                 "overlapping ipBlocks and ports of this namespace's policies need more than its share of {MAX_RANGES} \
                  rules on a node, so some traffic that they allow is denied"
             );
-            problems::record(self.found, *policy, Problem::limit(message));
+            problems::record(&mut self.found, *policy, Problem::limit(message));
         }
     }
 }
