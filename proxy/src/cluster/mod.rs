@@ -3,6 +3,7 @@
 
 mod batch;
 mod index;
+mod nodes;
 mod slice;
 mod trim;
 
@@ -127,7 +128,10 @@ impl Cluster {
                 .start(drain),
             slices_by_service: by_service(&slices),
             slices,
-            nodes: detail.informer(client, trim::node).on_change(move |_| c.mark_nodes()).start(drain),
+            nodes: detail
+                .informer(client, trim::node)
+                .on_change(nodes::event_handler(node, move || c.mark_nodes(), drain))
+                .start(drain),
             node: node.to_owned(),
             source: Some((client.clone(), drain.clone())),
             shared,

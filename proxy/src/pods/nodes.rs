@@ -253,6 +253,11 @@ fn overlaps(taken: &BTreeSet<IpNet>, range: &IpNet) -> bool {
         || taken.range(*range..).next().is_some_and(|after| range.contains(after))
 }
 
+/// Whether two versions of a Node differ only in what the proxy does not use, as after a heartbeat.
+pub(crate) fn is_equivalent(old: &Node, new: &Node) -> bool {
+    old.metadata.creation_timestamp == new.metadata.creation_timestamp && node_info(old) == node_info(new)
+}
+
 fn node_info(node: &Node) -> NodeInfo {
     let spec = node.spec.as_ref();
     let status = node.status.as_ref();
