@@ -24,6 +24,9 @@ use crate::preemption::{Preemption, plan};
 
 /// Bytes of a failure's message, which has a part for each distinct reason of any node.
 const MAX_MESSAGE_BYTES: usize = 16 << 10;
+/// An unchanged failure gets an event on every so many attempts. A pod is retried at least every five minutes, and an
+/// event expires after an hour.
+const ATTEMPTS_PER_EVENT: u32 = 6;
 
 /// The outcome of a failed attempt, for the pod's event and condition.
 pub(super) struct SchedulingFailure {
@@ -149,7 +152,18 @@ pub(super) async fn handle(scheduler: &Scheduler, pod: &PodInfo, mut failure: Sc
     let message = &failure.message;
     let permit = scheduler.calls.acquire().await;
     debug!(pod = %pod.key, message, "the pod is unschedulable");
-    scheduler.recorder(pod).event(pod.reference(), EventType::Warning, "FailedScheduling", message.as_str());
+
+    let attempt = scheduler.shared.lock().queue.attempts(&pod.key).map_or(1, |(attempt, _)| attempt);
+    let is_repeated = pod.unscheduled().is_some_and(|before| before.message.as_deref() == Some(message));
+    if !is_repeated || attempt % ATTEMPTS_PER_EVENT == 1 {
+        scheduler.recorder(pod).event(
+            pod.reference(),
+            EventType::Warning,
+            "FailedScheduling",
+            message.as_str(),
+        );
+    }
+
     let result = || async {
         update_condition(scheduler, pod, &failure).await?;
         let node = failure.nominated.as_deref().unwrap_or_default();
