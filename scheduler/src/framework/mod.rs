@@ -73,11 +73,11 @@ pub(crate) enum ClusterEvent {
     Namespace,
     /// A Service selects other pods.
     Service,
-    /// A PersistentVolumeClaim, volume, storage class, CSI driver or its capacity changed.
+    /// A CSI driver or an existing storage class changed. Claims, volumes and capacities requeue their own pods.
     Volume,
     /// A volume was detached, or a node's limits on volumes changed.
     Attachment,
-    /// A ResourceSlice or ResourceClaim changed, or an allocation in flight ended.
+    /// A ResourceSlice changed, a ResourceClaim gave up its devices, or an allocation in flight ended.
     Device,
     /// A DeviceClass changed.
     DeviceClass,

@@ -127,6 +127,19 @@ pub(crate) fn has_claim_names(pod: &PodInfo) -> bool {
     !pod.signature().has_resource_claims || claim_names(pod.object()).all(|name| name.is_some())
 }
 
+/// Whether the pod's spec or status names the claim.
+pub(crate) fn names_claim(pod: &PodInfo, claim: &Key) -> bool {
+    if !pod.signature().has_resource_claims || pod.key.namespace != claim.namespace {
+        return false;
+    }
+
+    let Pod { spec, status, .. } = &**pod.object();
+    let given = spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
+    let created = status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
+    let names = given.map(|entry| &entry.resource_claim_name);
+    names.chain(created.map(|entry| &entry.resource_claim_name)).flatten().any(|name| *name == claim.name)
+}
+
 /// For each claim of the pod: `None` until it is created, then its name, if one was needed, and whether
 /// it was made from a template.
 fn claim_names(pod: &Pod) -> impl Iterator<Item = Option<(Option<&str>, bool)>> {

@@ -27,6 +27,10 @@ impl Plugin for PodTopologySpread {
     }
 
     fn should_requeue(&self, pod: &PodInfo, context: &EventContext<'_>, cluster: &Cluster) -> bool {
+        if context.event == ClusterEvent::Service {
+            return pod.signature().spread.is_empty() && !pod.is_replica();
+        }
+
         context.pod.is_none_or(|other| {
             self.constraints(pod, cluster, true)
                 .into_iter()

@@ -14,7 +14,7 @@ use process::Backoff;
 use tokio::time::Instant;
 
 use self::unschedulable::{EquivalenceClass, UnschedulablePods};
-use crate::framework::{EventContext, QueueingHints};
+use crate::framework::{ClusterEvent, EventContext, QueueingHints};
 use crate::node::PodInfo;
 use crate::profile::Settings;
 
@@ -217,6 +217,19 @@ impl Queue {
         for key in self.unschedulable.pods_to_requeue(context, helps) {
             self.requeue_pod(&key);
         }
+    }
+
+    /// Requeues the unschedulable pods that a change `concerns`, such as one of a claim that they use.
+    pub(crate) fn requeue_if(&mut self, concerns: impl Fn(&PodInfo) -> bool) {
+        let waiting = self.queued.values().filter(|queued| queued.class.is_some() && concerns(&queued.info));
+        for key in Vec::from_iter(waiting.map(|queued| queued.info.key.clone())) {
+            self.requeue_pod(&key);
+        }
+    }
+
+    /// Whether some unschedulable pod waits for this event, which is about no node.
+    pub(crate) fn awaits(&self, event: ClusterEvent) -> bool {
+        self.unschedulable.awaits(event)
     }
 
     /// Moves an unschedulable pod to backoffQ.

@@ -75,6 +75,10 @@ impl UnschedulablePods {
         }
     }
 
+    pub(super) fn awaits(&self, event: ClusterEvent) -> bool {
+        self.by_trigger.contains_key(&(event, None))
+    }
+
     /// The pods of the classes whose example the event helps.
     pub(super) fn pods_to_requeue(
         &self,

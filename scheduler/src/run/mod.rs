@@ -15,6 +15,7 @@ mod tests;
 mod watch;
 mod watch_devices;
 mod watch_groups;
+mod watch_volumes;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -101,15 +102,14 @@ pub(crate) async fn run(
     let state = State::new(&settings, volumes.clone(), devices.clone());
     let (frameworks, shared) = (state.frameworks.clone(), Arc::new(Shared::new(state)));
     let weak = Arc::downgrade(&shared);
-    let on_volume = |shared: &Shared| shared.requeue(ClusterEvent::Volume);
     let budget_informer = Informer::new(&client);
     let budgets = budget_informer.cache();
     let lists = [
-        start_informer(claims, &weak, drain, move |shared, _| on_volume(shared)),
-        start_informer(persistent_volumes, &weak, drain, move |shared, _| on_volume(shared)),
-        start_optional(&client, classes, &weak, drain, move |shared, _| on_volume(shared)),
-        start_optional(&client, drivers, &weak, drain, move |shared, _| on_volume(shared)),
-        start_optional(&client, capacities, &weak, drain, move |shared, _| on_volume(shared)),
+        start_informer(claims, &weak, drain, watch_volumes::claim_changed),
+        start_informer(persistent_volumes, &weak, drain, watch_volumes::volume_changed),
+        start_optional(&client, classes, &weak, drain, watch_volumes::class_changed),
+        start_optional(&client, drivers, &weak, drain, |shared, _| shared.requeue(ClusterEvent::Volume)),
+        start_optional(&client, capacities, &weak, drain, watch_volumes::capacity_changed),
         start_optional(&client, csi_nodes, &weak, drain, |shared, _| {
             shared.requeue(ClusterEvent::Attachment)
         }),

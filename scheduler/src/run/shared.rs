@@ -13,8 +13,10 @@ use process::ObjectFailure;
 use tokio::sync::Notify;
 
 use super::state::State;
+use crate::devices::extended::is_generated;
 use crate::devices::{DeviceTaintRule, Devices, allocation_of, consumers};
 use crate::framework::ClusterEvent;
+use crate::plugins::dynamic_resources::names_claim;
 
 pub(super) struct Shared {
     state: Mutex<State>,
@@ -86,8 +88,17 @@ impl Shared {
                 || consumers(old).len() > consumers(new).len()
                 || old.metadata.owner_references != new.metadata.owner_references
         });
-        if has_landed || may_help {
+        let frees_devices = change
+            .old
+            .as_deref()
+            .and_then(allocation_of)
+            .is_some_and(|old| change.new.as_deref().and_then(allocation_of) != Some(old));
+
+        if has_landed || frees_devices || may_help && is_generated(change.object()) {
             self.requeue(ClusterEvent::Device);
+        } else if may_help {
+            let key = change.object().key();
+            self.lock().queue.requeue_if(|pod| names_claim(pod, &key));
         }
     }
 }

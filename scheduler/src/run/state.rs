@@ -110,7 +110,13 @@ impl State {
     pub(super) fn namespace_changed(&mut self, name: &str, labels: Option<LabelSet>) {
         if self.cluster.view().namespaces.get(name) != labels.as_ref() {
             self.cluster.set_namespace(name, labels);
-            self.requeue(ClusterEvent::Namespace, None, None);
+
+            // Labels matter only through the namespace's pods, and a new namespace has none.
+            if self.queue.awaits(ClusterEvent::Namespace)
+                && self.cluster.keys().chain(self.queue.keys()).any(|pod| pod.namespace == name)
+            {
+                self.requeue(ClusterEvent::Namespace, None, None);
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 mod claims;
 mod groups;
 mod properties;
+mod requeues;
 
 use std::future::{pending, ready};
 use std::time::Duration;
