@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use client::{Change, Client, Informer, Key, Object};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use process::Drain;
 use tokio::sync::Notify;
@@ -111,7 +112,7 @@ impl ObjectWatches {
     }
 }
 
-fn start<K: Object>(client: &Client, key: &Key, watch: &ObjectWatch) {
+fn start<K: Object + Default>(client: &Client, key: &Key, watch: &ObjectWatch) {
     let listeners = watch.listeners.clone();
     let notify = move || {
         listeners.lock().retain(|listener| listener.upgrade().map(|listener| listener.notify()).is_some());
@@ -120,7 +121,8 @@ fn start<K: Object>(client: &Client, key: &Key, watch: &ObjectWatch) {
     let on_change = notify.clone();
     let informer = Informer::<K>::new(client)
         .in_namespace(&key.namespace)
-        .fields(&format!("metadata.name={}", key.name));
+        .fields(&format!("metadata.name={}", key.name))
+        .trimmed(keep_identity);
     let cache = informer.on_change(move |_: &Change<K>| on_change()).start(&watch.drain);
 
     // An empty first list causes no event, yet a pod may have read the object just before its deletion.
@@ -132,9 +134,29 @@ fn start<K: Object>(client: &Client, key: &Key, watch: &ObjectWatch) {
     });
 }
 
+/// Pods read the data anew after a notification. Annotations go too, since `kubectl apply` copies the data into one.
+fn keep_identity<K: Object + Default>(object: &mut K) {
+    let ObjectMeta { namespace, name, uid, resource_version, .. } = std::mem::take(object.metadata_mut());
+    *object = K::default();
+    *object.metadata_mut() = ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() };
+}
+
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn a_watch_holds_no_data_of_its_secret() {
+        let identity = json!({"namespace": "a", "name": "b", "uid": "c", "resourceVersion": "7"});
+        let mut whole = json!({"metadata": identity, "data": {"password": "c2VjcmV0"}});
+        whole["metadata"]["annotations"] = json!({"copy": "c2VjcmV0"});
+        let mut secret: Secret = serde_json::from_value(whole).unwrap();
+
+        keep_identity(&mut secret);
+        assert_eq!(secret, serde_json::from_value(json!({"metadata": identity})).unwrap());
+    }
 
     #[test]
     fn a_listener_coalesces_changes() {
