@@ -77,7 +77,8 @@ impl StartContext<'_> {
             failure("CreateContainerConfigError", message)
         };
         self.services_synced().await.map_err(misconfigured)?;
-        let services = self.shared.services.list();
+        let mut services = self.shared.services.in_namespace(client::Object::namespace(self.pod));
+        services.extend(self.shared.services.get(&client::Key::new("default", "kubernetes")));
         let context = ContainerContext {
             pod: self.pod,
             container,
