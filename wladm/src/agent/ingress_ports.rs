@@ -4,50 +4,74 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::{Client, ListOptions, Object, PatchKind, Target};
-use futures_util::StreamExt;
+use client::{Api, Client, Key, ListOptions, Object, PatchKind, RawKind, Target};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 
 use crate::cluster::ingress::NAMESPACE;
+use crate::cluster::watch::next_change;
 
 const ANNOTATION: &str = defaults::key::INGRESS_PORTS;
 
-/// Keeps the Nodes' annotations current until the watch ends.
+/// Keeps the Nodes' annotations current until the watch ends. Only the start lists all Nodes.
 pub(super) async fn run(client: Client) -> Result<()> {
     let slices = Target::of::<EndpointSlice>().in_namespace(NAMESPACE);
     let replicas =
         ListOptions { labels: format!("kubernetes.io/service-name={NAMESPACE}"), ..ListOptions::default() };
     let nodes = client.api::<Node>();
-    let mut events = client.watch(&slices, &replicas).await?;
-    let mut copied = None;
 
-    loop {
-        let listed = client.list(&slices, &replicas).await?.items;
-        if copied.as_ref() != Some(&listed) {
-            let parsed: Vec<Value> =
-                listed.iter().map(|item| serde_json::from_slice(item)).collect::<Result<_, _>>()?;
-            let reserved = by_node(&parsed);
-            for node in nodes.list("", &ListOptions::default()).await? {
-                if let Some(patch) = patch(&node, &reserved) {
-                    nodes.patch(&node.key(), PatchKind::Merge, &patch).await?;
-                }
-            }
-            copied = Some(listed);
-        }
+    let page = client.list(&slices, &replicas).await?;
+    let mut known = BTreeMap::new();
+    for json in &page.items {
+        let slice: Value = serde_json::from_slice(json)?;
+        known.insert(name(&slice).to_owned(), slice);
+    }
 
-        if events.next().await.transpose()?.is_none() {
-            return Ok(());
+    let reserved = by_node(known.values());
+    for node in nodes.list("", &ListOptions::default()).await? {
+        annotate(&nodes, &node, &reserved).await?;
+    }
+
+    let options = ListOptions { resource_version: page.resource_version, ..replicas };
+    let mut events = client.watch(&slices, &options).await?;
+    while let Some(event) = next_change(&mut events).await? {
+        let slice: Value = serde_json::from_slice(&event.object)?;
+        let name = name(&slice).to_owned();
+        let Some(node) = node_of(&name) else { continue };
+        match event.kind {
+            RawKind::Deleted => known.remove(&name),
+            _ => known.insert(name.clone(), slice),
+        };
+
+        if let Some(live) = nodes.get(&Key::new("", node)).await? {
+            let own = known.iter().filter(|(name, _)| node_of(name) == Some(node));
+            let reserved = by_node(own.map(|(_, slice)| slice));
+            annotate(&nodes, &live, &reserved).await?;
         }
     }
+    Ok(())
+}
+
+async fn annotate(nodes: &Api<Node>, node: &Node, reserved: &BTreeMap<&str, &str>) -> Result<()> {
+    if let Some(patch) = patch(node, reserved) {
+        nodes.patch(&node.key(), PatchKind::Merge, &patch).await?;
+    }
+    Ok(())
+}
+
+fn name(slice: &Value) -> &str {
+    slice["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 /// Takes a slice's node from its name, `NODE-FAMILY`, which is the only part that a replica cannot choose.
-fn by_node(slices: &[Value]) -> BTreeMap<&str, &str> {
-    let entries = slices.iter().filter_map(|slice| {
-        let (node, _) = slice["metadata"]["name"].as_str()?.rsplit_once('-')?;
-        Some((node, slice["metadata"]["annotations"][ANNOTATION].as_str()?))
+fn node_of(slice: &str) -> Option<&str> {
+    slice.rsplit_once('-').map(|(node, _)| node).filter(|node| !node.is_empty())
+}
+
+fn by_node<'a>(slices: impl IntoIterator<Item = &'a Value>) -> BTreeMap<&'a str, &'a str> {
+    let entries = slices.into_iter().filter_map(|slice| {
+        Some((node_of(name(slice))?, slice["metadata"]["annotations"][ANNOTATION].as_str()?))
     });
     entries.filter(|(_, ports)| !ports.is_empty()).collect()
 }
