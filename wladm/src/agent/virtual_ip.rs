@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::{Client, Key};
+use client::projection::PartialMetadata;
+use client::{Client, Key, ListOptions, Object, ReflectorEvent, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use tokio::net::TcpStream;
@@ -25,6 +26,8 @@ const LEASE: &str = "windlass-virtual-ip";
 const RENEW_INTERVAL: Duration = Duration::from_millis(300);
 /// A Lease that stays unchanged for so long is taken over.
 const LEASE_DURATION: Duration = Duration::from_millis(1500);
+/// The Lease is read after so long without a renewal in its watch, which may have stalled.
+const POLL_INTERVAL: Duration = Duration::from_millis(450);
 /// The kernel removes the address so long after its last renewal, also if the agent is frozen or dead. That two hosts
 /// have it for a moment does no harm: both lead to an API server.
 const ADDRESS_SECONDS: u8 = 3;
@@ -76,20 +79,94 @@ async fn wait_until_free(address: IpAddr) {
     }
 }
 
+/// The newest version of the Lease that this host has seen.
+#[derive(Clone, Copy)]
+struct Sighting {
+    revision: u64,
+    /// When another host's Lease may be taken over.
+    expires: Instant,
+    /// Whether the holder has got more time because the store did not respond.
+    is_extended: bool,
+}
+
+impl Sighting {
+    fn new(revision: u64) -> Self {
+        Self { revision, expires: Instant::now() + LEASE_DURATION, is_extended: false }
+    }
+
+    /// Records the result of a read that began at `started`.
+    fn update(&mut self, revision: u64, started: Instant) {
+        if revision != self.revision {
+            *self = Self::new(revision);
+        } else if started.elapsed() > RENEW_INTERVAL && !self.is_extended {
+            // A live holder could not write either, as during the store's election.
+            self.expires = self.expires.max(Instant::now() + RENEW_INTERVAL);
+            self.is_extended = true;
+        }
+    }
+}
+
 /// Runs the leader election. A slow or failing store changes nothing: no other host can take the Lease then either.
 async fn run_election(client: &Client, name: &str, holds: watch::Sender<bool>) -> Result<()> {
-    let mut seen = (None, Instant::now());
-    loop {
-        match timeout(REQUEST_TIMEOUT, renew(client, name, &mut seen)).await {
-            Ok(Ok(now)) => {
-                if holds.send_if_modified(|before| std::mem::replace(before, now) != now) {
-                    info!(holds = now, "this host has acquired or lost the virtual IP");
+    let seen = watch::Sender::new(Sighting::new(0));
+    let compete = async {
+        loop {
+            match timeout(REQUEST_TIMEOUT, renew(client, name, &seen)).await {
+                Ok(Ok(now)) => {
+                    if holds.send_if_modified(|before| std::mem::replace(before, now) != now) {
+                        info!(holds = now, "this host has acquired or lost the virtual IP");
+                    }
                 }
+                Ok(Err(error)) if error.code().is_none_or(|code| code < 500) => return Err(error.into()),
+                failure => debug!(?failure, "cannot read or renew the Lease of the virtual IP"),
             }
-            Ok(Err(error)) if error.code().is_none_or(|code| code < 500) => return Err(error.into()),
-            failure => debug!(?failure, "cannot read or renew the Lease of the virtual IP"),
+
+            let is_holder = *holds.borrow();
+            if is_holder { sleep(RENEW_INTERVAL).await } else { wait_while_renewed(seen.subscribe()).await }
         }
-        sleep(RENEW_INTERVAL).await;
+    };
+
+    tokio::select! {
+        result = compete => result,
+        result = watch_renewals(client, &seen, holds.subscribe()) => result,
+    }
+}
+
+/// Dates each renewal of another host as it happens. A read cannot: if the holder also led the store, a read shows its
+/// last renewal only after the store's election, and the Lease would count from then.
+async fn watch_renewals(
+    client: &Client,
+    seen: &watch::Sender<Sighting>,
+    mut held: watch::Receiver<bool>,
+) -> Result<()> {
+    let target = Target::of::<Lease>().in_namespace(NAMESPACE);
+    let options = ListOptions { fields: format!("metadata.name={LEASE}"), ..ListOptions::default() };
+    let on_event = |event: ReflectorEvent| {
+        if let ReflectorEvent::Changed(event) = event
+            && let Some(lease) = PartialMetadata::parse(&event.object)
+            && lease.revision() > seen.borrow().revision
+        {
+            seen.send_replace(Sighting::new(lease.revision()));
+        }
+    };
+
+    loop {
+        held.wait_for(|holds| !*holds).await?;
+        tokio::select! {
+            () = client::list_and_watch(client, &target, &options, on_event) => {}
+            acquired = async { held.wait_for(|holds| *holds).await.map(drop) } => acquired?,
+        }
+    }
+}
+
+/// Returns when the Lease is due to be read: at its expiry, or once a renewal is late.
+async fn wait_while_renewed(mut seen: watch::Receiver<Sighting>) {
+    loop {
+        let left = seen.borrow_and_update().expires.saturating_duration_since(Instant::now());
+        let limit = if left.is_zero() { RENEW_INTERVAL } else { left.min(POLL_INTERVAL) };
+        if !matches!(timeout(limit, seen.changed()).await, Ok(Ok(()))) {
+            return;
+        }
     }
 }
 
@@ -119,12 +196,9 @@ async fn hold(
     }
 }
 
-/// Renews or takes the Lease if it may. `seen` is its last resourceVersion, and when that first appeared.
-async fn renew(
-    client: &Client,
-    name: &str,
-    seen: &mut (Option<String>, Instant),
-) -> Result<bool, client::Error> {
+/// Renews or takes the Lease if it may.
+async fn renew(client: &Client, name: &str, seen: &watch::Sender<Sighting>) -> Result<bool, client::Error> {
+    let started = Instant::now();
     let leases = client.api::<Lease>();
     let spec = Some(LeaseSpec {
         holder_identity: Some(name.to_owned()),
@@ -135,11 +209,9 @@ async fn renew(
     let written = match leases.get(&Key::new(NAMESPACE, LEASE)).await? {
         None => leases.create(&Lease { metadata: record::named(LEASE), spec }).await,
         Some(lease) => {
-            if seen.0 != lease.metadata.resource_version {
-                *seen = (lease.metadata.resource_version.clone(), Instant::now());
-            }
+            seen.send_modify(|seen| seen.update(lease.revision(), started));
             let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref());
-            if holder != Some(name) && seen.1.elapsed() < LEASE_DURATION {
+            if holder != Some(name) && Instant::now() < seen.borrow().expires {
                 return Ok(false);
             }
             leases.update(&Lease { spec, ..lease }).await
@@ -148,5 +220,106 @@ async fn renew(
     match written {
         Err(error) if error.is_conflict() || error.is_already_exists() => Ok(false),
         written => written.map(|_| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use client::transport::{EventStream, Transport, Write};
+    use client::{Error, Page, Raw, RawEvent, RawKind, WriteOptions};
+    use futures_util::future::{BoxFuture, ok, pending};
+    use futures_util::{FutureExt, StreamExt, stream};
+    use serde_json::json;
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    /// An API server at which another host renews the Lease. Times are in milliseconds since `start`.
+    #[derive(Clone, Debug)]
+    struct Server {
+        start: Instant,
+        renewals: Vec<u64>,
+        /// Reads wait while the store has no leader.
+        election: Range<u64>,
+        has_watches: bool,
+        reads: Arc<AtomicU32>,
+    }
+
+    impl Server {
+        fn now(&self) -> u64 {
+            self.start.elapsed().as_millis().try_into().unwrap()
+        }
+
+        async fn lease_at(self, time: u64) -> Raw {
+            sleep_until(self.start + Duration::from_millis(time)).await;
+            let revision = 1 + self.renewals.iter().filter(|renewal| **renewal <= time).count();
+            let metadata =
+                json!({"namespace": NAMESPACE, "name": LEASE, "resourceVersion": revision.to_string()});
+            json!({"metadata": metadata, "spec": {"holderIdentity": "other"}}).to_string().into()
+        }
+    }
+
+    impl Transport for Server {
+        fn get(&self, _: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
+            self.reads.fetch_add(1, Ordering::Relaxed);
+            let time = if self.election.contains(&self.now()) { self.election.end } else { self.now() };
+            self.clone().lease_at(time).map(Ok).boxed()
+        }
+
+        fn list(&self, _: &Target, _: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
+            ok(Page { resource_version: "1".to_owned(), ..Page::default() }).boxed()
+        }
+
+        fn watch(&self, _: &Target, _: &ListOptions) -> BoxFuture<'static, Result<EventStream, Error>> {
+            if !self.has_watches {
+                return pending().boxed();
+            }
+
+            let server = self.clone();
+            let leases = stream::iter(self.renewals.clone()).then(move |time| server.clone().lease_at(time));
+            let events = leases.map(|object| Ok(RawEvent { kind: RawKind::Modified, object }));
+            ok(events.chain(stream::pending()).boxed()).boxed()
+        }
+
+        fn write(
+            &self,
+            _: &Target,
+            _: Write,
+            _: &WriteOptions<'_>,
+        ) -> BoxFuture<'static, Result<Raw, Error>> {
+            self.clone().lease_at(self.now()).map(Ok).boxed()
+        }
+
+        fn document(&self, _: &str, _: &str) -> BoxFuture<'static, Result<Raw, Error>> {
+            pending().boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lease_counts_from_its_last_renewal_also_across_an_election_of_the_store() {
+        for (case, late_renewal, election, has_watches, takeover) in [
+            ("the holder fails", None, 0..0, true, 4400..4420),
+            ("it also led the store", None, 2950..4000, true, 4400..4420),
+            ("the election is long", None, 2950..4900, true, 5200..5220),
+            ("the holder outlives a long election", Some(5000), 2950..4900, true, 6500..6520),
+            ("the watch has stalled", None, 0..0, false, 4400..4870),
+        ] {
+            let renewals = (200..=2900).step_by(300).chain(late_renewal).collect();
+            let server =
+                Server { start: Instant::now(), renewals, election, has_watches, reads: Arc::default() };
+            let client = Client::over(Arc::new(server.clone())).unwrap();
+            let (holds, mut held) = watch::channel(false);
+
+            tokio::select! {
+                result = run_election(&client, "own", holds) => panic!("{case}: {result:?}"),
+                acquired = held.wait_for(|holds| *holds) => drop(acquired.unwrap()),
+            }
+            assert!(takeover.contains(&server.now()), "{case}: {}", server.now());
+            assert!(!has_watches || server.reads.load(Ordering::Relaxed) < 8, "{case}");
+        }
     }
 }
