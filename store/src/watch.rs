@@ -66,6 +66,8 @@ struct EventChunk {
 impl Drop for ServerWatchStream {
     fn drop(&mut self) {
         self.watches.values().for_each(|watch| self.shared.watchers.remove(&watch.watcher));
+        // A queued watcher and its queue own each other.
+        self.ready_queue.take();
     }
 }
 
@@ -308,4 +310,31 @@ fn fragments(events: Vec<Bytes>) -> Vec<Vec<Bytes>> {
         }
     }
     pieces
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::auth::SimpleTokens;
+    use crate::housekeeping_queue::HousekeepingQueue;
+    use crate::shared::Identity;
+    use crate::state::State;
+
+    #[test]
+    fn a_stream_that_ends_with_pending_events_is_freed() {
+        let identity = Identity { cluster: 1, member: 1 };
+        let tokens = SimpleTokens::new(Duration::ZERO);
+        let (inputs, _) = std::sync::mpsc::channel();
+        let (housekeeping, _) = HousekeepingQueue::new(0);
+        let shared = Shared::new(identity, State::default(), 0, tokens, inputs, housekeeping);
+        let mut stream = ServerWatchStream::new(Arc::new(shared));
+        stream.create(WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() });
+        assert!(stream.ready_queue.has_pending());
+
+        let queue = Arc::downgrade(&stream.ready_queue);
+        drop(stream);
+        assert!(queue.upgrade().is_none());
+    }
 }
