@@ -8,6 +8,9 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::types::Position;
 
+/// The capacity in entries below which shrinking the log is not worth a copy.
+const MIN_CAPACITY: usize = 256;
+
 /// Entries after `base`. Everything up to `base` is in the state.
 #[derive(Debug, Default)]
 pub(super) struct MemoryLog {
@@ -50,6 +53,12 @@ impl MemoryLog {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= upto) {
             self.size -= entry.data.len();
             self.base = Position { index: entry.index, term: entry.term };
+        }
+
+        // Entries move around the ring, so capacity that a replay or a lagging member left would all become resident.
+        let needed = self.entries.len().max(MIN_CAPACITY);
+        if self.entries.capacity() > 4 * needed {
+            self.entries.shrink_to(2 * needed);
         }
     }
 
@@ -136,5 +145,20 @@ impl Storage for MemoryLog {
         metadata.term = position.term;
         metadata.set_conf_state(configuration.clone());
         Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_capacity_of_a_long_log_is_released_with_its_entries() {
+        let mut log = MemoryLog::default();
+        log.append(&Vec::from_iter((1..=20_000).map(|index| Entry { index, ..Default::default() })));
+
+        log.truncate(19_990);
+        assert_eq!(log.entries.len(), 10);
+        assert!(log.entries.capacity() <= 4 * MIN_CAPACITY);
     }
 }
