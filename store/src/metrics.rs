@@ -62,6 +62,15 @@ fn seconds(name: &str, help: &str) -> Histogram {
 }
 
 impl Metrics {
+    /// Drops the series of a removed member. IDs are never reused.
+    pub(crate) fn remove_peer(&self, member: u64) {
+        let label = [format!("{member:x}")];
+        for counters in [&self.peer_bytes, &self.peer_received, &self.peer_failures] {
+            let _ = counters.remove_label_values(&label);
+        }
+        let _ = self.peer_round_trip.remove_label_values(&label);
+    }
+
     fn new() -> Self {
         let grpc = ["grpc_type", "grpc_service", "grpc_method"];
         Self {

@@ -182,7 +182,11 @@ impl Network for Arc<Peers> {
         let own = members.iter().find(|member| member.id == self.own);
         let own_url = own.and_then(|own| self.moved_url(own).or(own.peer_ur_ls.first()));
         *self.own_url.lock() = own_url.and_then(|url| url.parse().ok());
+
         let mut known = self.members.lock();
+        for removed in known.keys().filter(|id| members.iter().all(|member| member.id != **id)) {
+            METRICS.remove_peer(*removed);
+        }
         known.retain(|id, peer| {
             members.iter().any(|member| member.id == *id && member.peer_ur_ls == peer.urls)
         });
@@ -263,5 +267,31 @@ impl PeerClient {
             .client_streaming(request, PathAndQuery::from_static(path), Raw)
             .await
             .map(tonic::Response::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus::core::Collector;
+
+    use super::*;
+    use crate::engine::{self, EngineKind};
+
+    #[tokio::test]
+    async fn a_removed_member_leaves_no_series() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = engine::open(EngineKind::Files, directory.path()).unwrap();
+        let (inputs, _) = std::sync::mpsc::channel();
+        let peers = Arc::new(Peers::new((1, 1), None, BTreeMap::new(), inputs, engine.into()));
+        let has_series = || {
+            let families = METRICS.peer_bytes.collect();
+            let mut series = families.iter().flat_map(|family| family.get_metric());
+            series.any(|series| series.get_label()[0].value() == "abc")
+        };
+
+        peers.update(vec![Member { id: 0xabc, ..Default::default() }]);
+        assert!(has_series());
+        peers.update(Vec::new());
+        assert!(!has_series());
     }
 }
