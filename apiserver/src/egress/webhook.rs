@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
@@ -36,6 +36,8 @@ const MAX_ERROR_BYTES: usize = 2 << 10;
 /// The interval and the timeout of pings on an HTTP/2 connection with open calls.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// A connection that is idle for longer is closed at the next call of any webhook. Go's default.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The key of the connection pool: host and port, the CA bundle, and the endpoint if the call picked one.
 type Key = (String, Vec<u8>, Option<(String, u16)>);
@@ -43,7 +45,8 @@ type Key = (String, Vec<u8>, Option<(String, u16)>);
 /// Calls webhooks.
 #[derive(Default)]
 pub(crate) struct Client {
-    idle: Mutex<HashMap<Key, Vec<Sender>>>,
+    /// Each connection with the time of its last use.
+    idle: Mutex<HashMap<Key, Vec<(Sender, Instant)>>>,
     credentials: Credentials,
 }
 
@@ -175,7 +178,7 @@ impl Client {
         let key = (format!("{}:{}", address.host, address.port), ca, endpoint);
 
         // A pooled connection may have closed; a new one is tried then.
-        let mut pooled = self.take(&key);
+        let mut pooled = self.take(&key, Instant::now());
         let response = match &mut pooled {
             Some(sender) => sender.send_request(request()?).await.ok(),
             None => None,
@@ -186,7 +189,9 @@ impl Client {
                 let credential = self.credentials.of(&address.host, address.port);
                 let mut sender = connect(egress, config, address, &key, credential.identity.as_ref()).await?;
                 if let Sender::Http2(shared) = &sender {
-                    self.idle.lock().insert(key.clone(), vec![Sender::Http2(shared.clone())]);
+                    self.idle
+                        .lock()
+                        .insert(key.clone(), vec![(Sender::Http2(shared.clone()), Instant::now())]);
                 }
                 let response = sender.send_request(request()?).await.map_err(CallError::other)?;
                 (sender, response)
@@ -198,22 +203,26 @@ impl Client {
         if let Sender::Http1(exclusive) = &mut sender
             && exclusive.ready().await.is_ok()
         {
-            self.idle.lock().entry(key).or_default().push(sender);
+            self.idle.lock().entry(key).or_default().push((sender, Instant::now()));
         }
         Ok((code, body))
     }
 
-    fn take(&self, key: &Key) -> Option<Sender> {
+    fn take(&self, key: &Key, now: Instant) -> Option<Sender> {
         let mut idle = self.idle.lock();
+        // Nothing else ends a connection to a pod that has vanished, or one for a CA bundle that was replaced.
         idle.retain(|_, senders| {
-            senders.retain(|sender| !sender.is_closed());
+            senders.retain(|(sender, used)| !sender.is_closed() && now.duration_since(*used) < IDLE_TIMEOUT);
             !senders.is_empty()
         });
 
         let senders = idle.get_mut(key)?;
-        match senders.last()? {
-            Sender::Http1(_) => senders.pop(),
-            Sender::Http2(shared) => Some(Sender::Http2(shared.clone())),
+        match senders.last_mut()? {
+            (Sender::Http1(_), _) => senders.pop().map(|(sender, _)| sender),
+            (Sender::Http2(shared), used) => {
+                *used = now;
+                Some(Sender::Http2(shared.clone()))
+            }
         }
     }
 }
@@ -383,6 +392,21 @@ mod tests {
             (500, r#"an error on the server ("no") has prevented the request from succeeding"#),
         ] {
             assert_eq!(describe_failure(code, b"no\n"), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_no_call_uses_leaves_the_pool() {
+        let (near, _far) = tokio::io::duplex(64);
+        let (sender, _connection) = http1::handshake(hyper_util::rt::TokioIo::new(near)).await.unwrap();
+        let key = |host: &str| (host.to_owned(), Vec::new(), None);
+        let client = Client::default();
+        let now = Instant::now();
+        client.idle.lock().insert(key("gone"), vec![(Sender::Http1(sender), now)]);
+
+        for (elapsed, expected) in [(IDLE_TIMEOUT / 2, 1), (IDLE_TIMEOUT, 0)] {
+            assert!(client.take(&key("other"), now + elapsed).is_none());
+            assert_eq!(client.idle.lock().len(), expected);
         }
     }
 }
