@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::json::JsonExt;
-use serde_json::{Value, json};
+use k8s_openapi::api::flowcontrol::v1::FlowSchema;
+use serde_json::json;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -14,7 +15,7 @@ use super::{Loopback, builtin};
 use crate::clock;
 use crate::error::Error;
 use crate::flowcontrol::bootstrap::{self, GROUP};
-use crate::flowcontrol::{FlowController, configure};
+use crate::flowcontrol::{FlowController, LevelUids, configure};
 use crate::request::{Request, Verb};
 use crate::storage::Cache;
 
@@ -76,26 +77,15 @@ pub(super) async fn run(client: Loopback, flows: Arc<FlowController>) {
 async fn write_conditions(
     client: &Loopback,
     cache: &Cache,
-    levels: &BTreeMap<String, String>,
+    levels: &LevelUids,
     retries: &mut Retries,
     limit: &mut WriteLimit,
 ) {
     limit.expire(Instant::now());
     for object in cache.list("") {
+        let outdated = object.typed::<FlowSchema>().and_then(|schema| new_condition(&schema, levels));
+        let Some((status, reason, message)) = outdated else { continue };
         let schema = object.value();
-        let level = schema["spec"]["priorityLevelConfiguration"]["name"].str();
-        let prefix =
-            format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
-        let (status, reason, message) = match levels.contains_key(level) {
-            true => ("False", "Found", format!("{prefix} and it exists")),
-            false => ("True", "NotFound", format!("{prefix} but there is no such object")),
-        };
-        let conditions = schema["status"]["conditions"].items().iter();
-        let known =
-            conditions.clone().find(|condition| condition["type"] == "Dangling").unwrap_or(&Value::Null);
-        if known["status"] == status && known["reason"] == reason && known["message"] == message {
-            continue;
-        }
         if !limit.try_write(schema["metadata"]["uid"].str(), Instant::now()) {
             continue;
         }
@@ -111,6 +101,22 @@ async fn write_conditions(
         request.options.force = Some(true);
         retries.run(client, &reference(&cache.resource, &schema), client.try_send(&request)).await;
     }
+}
+
+/// The status, reason and message of a FlowSchema's `Dangling` condition, unless it has them already.
+fn new_condition(schema: &FlowSchema, levels: &LevelUids) -> Option<(&'static str, &'static str, String)> {
+    let level = schema.spec.as_ref().map_or("", |spec| spec.priority_level_configuration.name.as_str());
+    let (status, reason, ending) = match levels.contains_key(level) {
+        true => ("False", "Found", "and it exists"),
+        false => ("True", "NotFound", "but there is no such object"),
+    };
+    let message =
+        format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {ending}");
+
+    let mut conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let known = conditions.find(|condition| condition.type_.as_deref() == Some("Dangling"));
+    let known = known.map(|known| [&known.status, &known.reason, &known.message].map(Option::as_deref));
+    (known != Some([status, reason, message.as_str()].map(Some))).then_some((status, reason, message))
 }
 
 /// How often deleted default objects are recreated.
@@ -150,5 +156,17 @@ mod tests {
 
         limit.expire(now + WRITE_WINDOW);
         assert!(limit.try_write("a", now + WRITE_WINDOW));
+    }
+
+    #[test]
+    fn the_condition_is_written_only_when_it_differs() {
+        let message =
+            r#"This FlowSchema references the PriorityLevelConfiguration object named "l" and it exists"#;
+        let schema = json!({"metadata": {}, "spec": {"priorityLevelConfiguration": {"name": "l"}}, "status": {
+            "conditions": [{"type": "Dangling", "status": "False", "reason": "Found", "message": message}]}});
+        let schema: FlowSchema = serde_json::from_value(schema).unwrap();
+
+        assert_eq!(new_condition(&schema, &LevelUids::from([("l".into(), "u".into())])), None);
+        assert_eq!(new_condition(&schema, &LevelUids::new()).unwrap().1, "NotFound");
     }
 }

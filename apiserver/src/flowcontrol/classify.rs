@@ -4,37 +4,37 @@ use std::sync::Arc;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PolicyRulesWithSubjects, Subject};
 
+use super::LevelUids;
 use crate::request::{Access, User};
 
 /// A FlowSchema whose priority level exists.
 #[derive(Debug)]
 pub(super) struct Schema {
-    pub(super) name: String,
-    pub(super) uid: String,
+    object: Arc<FlowSchema>,
     pub(super) level: Arc<str>,
-    pub(super) level_uid: String,
+    pub(super) level_uid: Arc<str>,
     pub(super) precedence: i32,
-    /// The distinguisher method: `ByUser`, `ByNamespace` or empty.
-    method: String,
-    rules: Vec<PolicyRulesWithSubjects>,
 }
 
 impl Schema {
-    pub(super) fn new(schema: &FlowSchema, level_uid: &str) -> Option<Self> {
-        let spec = schema.spec.as_ref()?;
-        Some(Self {
-            name: schema.metadata.name.clone()?,
-            uid: schema.metadata.uid.clone().unwrap_or_default(),
-            level: spec.priority_level_configuration.name.as_str().into(),
-            level_uid: level_uid.to_owned(),
-            precedence: spec.matching_precedence.unwrap_or(1000),
-            method: spec.distinguisher_method.as_ref().map(|method| method.type_.clone()).unwrap_or_default(),
-            rules: spec.rules.clone().unwrap_or_default(),
-        })
+    /// `None` if its priority level is not among `levels`.
+    pub(super) fn new(object: Arc<FlowSchema>, levels: &LevelUids) -> Option<Self> {
+        let spec = object.spec.as_ref()?;
+        let (level, level_uid) = levels.get_key_value(spec.priority_level_configuration.name.as_str())?;
+        let precedence = spec.matching_precedence.unwrap_or(1000);
+        Some(Self { object, level: level.clone(), level_uid: level_uid.clone(), precedence })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.object.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        self.object.metadata.uid.as_deref().unwrap_or_default()
     }
 
     pub(super) fn matches(&self, user: &User, access: &Access) -> bool {
-        self.rules.iter().any(|rule| {
+        self.object.spec.iter().flat_map(|spec| spec.rules.iter().flatten()).any(|rule| {
             rule.subjects.iter().any(|subject| is_subject(subject, user))
                 && if access.is_resource() {
                     matches_resource(rule, access)
@@ -46,7 +46,8 @@ impl Schema {
 
     /// The flow distinguisher of a request.
     pub(super) fn distinguisher<'a>(&self, user: &'a User, access: &'a Access) -> &'a str {
-        match self.method.as_str() {
+        let method = self.object.spec.as_ref().and_then(|spec| spec.distinguisher_method.as_ref());
+        match method.map_or("", |method| method.type_.as_str()) {
             "ByUser" => &user.name,
             "ByNamespace" => &access.namespace,
             _ => "",
@@ -111,7 +112,7 @@ mod tests {
                 "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["*"]}],
                 "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz"]}]}]}}))
         .unwrap();
-        let schema = Schema::new(&schema, "u").unwrap();
+        let schema = Schema::new(Arc::new(schema), &LevelUids::from([("l".into(), "u".into())])).unwrap();
         let fits = |user: &str, path: &str, resource: &str, namespace: &str| {
             let user = User { name: user.to_owned(), ..User::default() };
             let access = Access {

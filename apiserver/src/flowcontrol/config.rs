@@ -1,6 +1,6 @@
 //! Puts FlowSchemas and PriorityLevelConfigurations into effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
@@ -14,35 +14,37 @@ use crate::storage::Object;
 /// Validation allows ten million, and every request looks at each queue of its level.
 const MAX_QUEUES: usize = 4096;
 
-/// Puts the configuration into effect; returns the uids of the levels by their names.
+/// The uids of the priority levels by their names.
+pub(crate) type LevelUids = HashMap<Arc<str>, Arc<str>>;
+
+/// Puts the configuration into effect. `schemas` are in the order of names.
 pub(crate) fn configure(
     flows: &FlowController,
     schemas: &[Arc<Object>],
     levels: &[Arc<Object>],
-) -> BTreeMap<String, String> {
-    let (mut uids, mut configs) = (BTreeMap::new(), BTreeMap::new());
+) -> LevelUids {
+    let mut uids = LevelUids::with_capacity(levels.len());
+    let mut configs = Vec::new();
     for level in levels.iter().filter_map(|object| object.typed::<PriorityLevelConfiguration>()) {
-        let name = level.metadata.name.clone().unwrap_or_default();
-        configs.insert(Arc::from(name.as_str()), config(&level));
-        uids.insert(name, level.metadata.uid.clone().unwrap_or_default());
+        let name = Arc::<str>::from(level.metadata.name.as_deref().unwrap_or_default());
+        configs.push((name.clone(), config(&level)));
+        uids.insert(name, level.metadata.uid.as_deref().unwrap_or_default().into());
     }
-    let mut all: Vec<Arc<Schema>> = schemas
-        .iter()
-        .filter_map(|object| object.typed::<FlowSchema>())
-        .filter_map(|schema| {
-            let uid = uids.get(&schema.spec.as_ref()?.priority_level_configuration.name)?;
-            Schema::new(&schema, uid).map(Arc::new)
-        })
-        .collect();
-    all.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
-    let level_of: BTreeMap<_, _> = all.iter().map(|schema| (&*schema.name, &*schema.level)).collect();
-    metrics::retain_flows(|schema, level| level_of.get(schema).is_some_and(|own| *own == level));
+
+    let schemas = schemas.iter().filter_map(|object| Schema::new(object.typed::<FlowSchema>()?, &uids));
+    let mut all = Vec::from_iter(schemas.map(Arc::new));
+    metrics::retain_flows(|name, level| {
+        all.binary_search_by(|schema| schema.name().cmp(name)).is_ok_and(|at| *all[at].level == *level)
+    });
+    // The sort is stable, so names break ties.
+    all.sort_by_key(|schema| schema.precedence);
+
     let mut seats = flows.seats.lock();
-    for deleted in seats.nominal().keys().filter(|name| !configs.contains_key(*name)) {
+    for deleted in seats.nominal().keys().filter(|name| !uids.contains_key(*name)) {
         let _ = NOMINAL_SEATS.remove_label_values(&[&**deleted]);
     }
-    seats.configure(configs);
-    for (name, nominal) in seats.nominal().into_iter().filter(|(name, _)| uids.contains_key(&**name)) {
+    seats.configure(BTreeMap::from_iter(configs));
+    for (name, nominal) in seats.nominal().into_iter().filter(|(name, _)| uids.contains_key(name)) {
         NOMINAL_SEATS.with_label_values(&[&*name]).set(nominal.into());
     }
     flows.schemas.store(Arc::new(all));

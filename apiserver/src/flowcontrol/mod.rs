@@ -9,7 +9,7 @@ mod config;
 mod retry_after;
 mod seats;
 
-pub(crate) use config::configure;
+pub(crate) use config::{LevelUids, configure};
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -103,13 +103,13 @@ impl FlowController {
         let seats_guard = seats_guard.inspect_err(|_| warnings.terminate())?;
         let reads = matches!(&*access.verb, "get" | "list" | "watch" | "head");
         let gauge = IN_FLIGHT.with_label_values(&[if reads { "readOnly" } else { "mutating" }]);
-        DISPATCHED.with_label_values(&[&*flow.schema.name, &*flow.schema.level]).inc();
+        DISPATCHED.with_label_values(&[flow.schema.name(), &*flow.schema.level]).inc();
         Ok(InFlight { _seats: seats_guard, _serving: GaugeGuard::new(gauge) })
     }
 
     async fn acquire(&self, flow: &Flow, count: u32) -> Result<SeatGuard, Error> {
         let level = &flow.schema.level;
-        let labels = [&*flow.schema.name, &**level];
+        let labels = [flow.schema.name(), &**level];
         let (sender, turn) = oneshot::channel();
         let entry =
             self.seats.lock().enter(level, flow.flow_hash(), count, sender, |waiter| !waiter.is_closed());
@@ -144,15 +144,15 @@ impl Flow {
     fn flow_hash(&self) -> u64 {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
-        (&self.schema.name, &self.distinguisher).hash(&mut hasher);
+        (self.schema.name(), &self.distinguisher).hash(&mut hasher);
         hasher.finish()
     }
 
     /// Sets the response headers that name the FlowSchema and the priority level.
     pub(crate) fn set_headers(&self, headers: &mut HeaderMap) {
         for (name, uid) in [
-            ("x-kubernetes-pf-flowschema-uid", &self.schema.uid),
-            ("x-kubernetes-pf-prioritylevel-uid", &self.schema.level_uid),
+            ("x-kubernetes-pf-flowschema-uid", self.schema.uid()),
+            ("x-kubernetes-pf-prioritylevel-uid", &*self.schema.level_uid),
         ] {
             if let Ok(value) = HeaderValue::from_str(uid) {
                 headers.insert(name, value);
