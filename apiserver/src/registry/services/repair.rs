@@ -71,8 +71,10 @@ async fn allocated(registry: &Registry) -> Result<HashMap<Allocation, Owner>, Er
         }
     }
     let prefix = ports_prefix(&registry.store);
-    for port in registry.store.kv.keys(&prefix).await? {
-        let Some(record) = registry.store.kv.get(&format!("{prefix}{port}")).await? else { continue };
+    // The prefix ends with `/`, which `0` follows.
+    let end = format!("{}0", prefix.trim_end_matches('/'));
+    for record in registry.store.kv.range(prefix.as_bytes(), end.as_bytes(), 0, 0).await?.kvs {
+        let port = String::from_utf8_lossy(&record.key[prefix.len()..]);
         let owner = String::from_utf8_lossy(&record.value).into_owned();
         if let (Ok(port), Some((namespace, name))) = (port.parse(), owner.split_once('/')) {
             allocated.insert(
