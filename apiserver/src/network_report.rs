@@ -10,7 +10,7 @@ use api::Resource;
 use api::json::JsonExt;
 use serde_json::{Value, json};
 
-use crate::admission::served_class;
+use crate::admission::{ingress_classes, served_class};
 use crate::error::Error;
 use crate::offload;
 use crate::storage::{Caches, Object, total_size};
@@ -48,8 +48,8 @@ pub(crate) async fn of(caches: &Caches, object: &Value) -> Result<Value, Error> 
             }
         }
         "Ingress" => {
-            let classes = caches.of("networking.k8s.io", "ingressclasses").await?.list("");
-            let classes = Vec::from_iter(classes.iter().map(|class| class.value()));
+            let cache = caches.of("networking.k8s.io", "ingressclasses").await?;
+            let classes = ingress_classes(&cache, [object]);
             let is_built_in = served_class(object, &classes).is_some();
 
             report["isBuiltIn"] = is_built_in.into();

@@ -14,7 +14,7 @@ use crate::controllers::{Controllers, Loopback, endpoints};
 use crate::egress::Egress;
 use crate::flowcontrol::FlowController;
 use crate::handlers::Handlers;
-use crate::registry::Registry;
+use crate::registry::{Registry, by_node_port};
 use crate::resource_metrics::Collector;
 use crate::scheme::{Scheme, runtime_config};
 use crate::settings::Settings;
@@ -48,6 +48,7 @@ pub(crate) fn build(
         caches: caches.clone(),
         authorizer: authorizer.clone(),
         services: settings.cluster.clone(),
+        by_node_port: by_node_port(),
     });
     let context = admission::Context {
         store: store.clone(),

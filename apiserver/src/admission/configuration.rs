@@ -109,11 +109,13 @@ impl Configuration {
             }
             name @ webhook::Mutating::NAME => {
                 let (client, manifests) = webhooks(name, document, &["mutatingwebhookconfigurations"])?;
-                self.mutating_webhooks = webhook::Mutating { client, manifests };
+                self.mutating_webhooks.client = client;
+                self.mutating_webhooks.manifests = manifests;
             }
             name @ "ValidatingAdmissionWebhook" => {
                 let (client, manifests) = webhooks(name, document, &["validatingwebhookconfigurations"])?;
-                self.validating_webhooks = webhook::Validating { client, manifests };
+                self.validating_webhooks.client = client;
+                self.validating_webhooks.manifests = manifests;
             }
             name @ policy::Mutating::NAME => {
                 let plurals = &["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];

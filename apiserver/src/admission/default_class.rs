@@ -61,7 +61,7 @@ impl Plugin for DefaultClass {
 impl DefaultClass {
     /// The newest of the classes that are marked as the default, and the first by name among equals.
     fn effective(&self, classes: &[Arc<Object>]) -> Option<String> {
-        let marked = classes.iter().filter_map(|class| {
+        let marked = classes.iter().filter(|class| may_be_default(class)).filter_map(|class| {
             let value = class.value();
             let annotations = &value["metadata"]["annotations"];
             let is_default = self.default_annotations.iter().any(|mark| annotations[*mark] == "true");
@@ -70,6 +70,11 @@ impl DefaultClass {
         });
         marked.min().map(|(_, name)| name)
     }
+}
+
+/// A substring search for any of the marks of a default class, far cheaper than parsing the class.
+pub(super) fn may_be_default(class: &Object) -> bool {
+    str::from_utf8(&class.metadata()).is_ok_and(|metadata| metadata.contains(r#"is-default-class":"true""#))
 }
 
 /// The name of the StorageClass that a claim without one would get.

@@ -1,6 +1,6 @@
 //! `IngressWarnings`: warns of annotations that the built-in ingress will not honour. Upstream has no such plugin.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annotations::shared_hosts::SharedHosts;
 use annotations::{Annotated, Ingress, class, traefik};
@@ -8,7 +8,10 @@ use api::json::JsonExt;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::default_class::may_be_default;
 use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::error::Error;
+use crate::storage::{Cache, Index, Object, Term};
 
 const GROUP: &str = "networking.k8s.io";
 /// The most Services of one Ingress whose annotations are read. The ingress's events cover all.
@@ -17,7 +20,15 @@ const MAX_SERVICES: usize = 32;
 const MAX_SHARED_HOSTS: usize = 64;
 const MAX_NEIGHBOURS: usize = 256;
 
-pub(super) struct IngressWarnings;
+pub(super) struct IngressWarnings {
+    by_host: Index,
+}
+
+impl Default for IngressWarnings {
+    fn default() -> Self {
+        Self { by_host: Index::new(hosts) }
+    }
+}
 
 impl Plugin for IngressWarnings {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
@@ -29,11 +40,18 @@ impl Plugin for IngressWarnings {
         let warnings = if attributes.is(GROUP, "ingressclasses") {
             of_class(object)
         } else {
-            let classes = context.caches.of(GROUP, "ingressclasses").await?.list("");
+            let class_cache = context.caches.of(GROUP, "ingressclasses").await?;
             let services = context.caches.of("", "services").await?;
-            let classes = Vec::from_iter(classes.iter().map(|class| class.value()));
+            let classes = ingress_classes(&class_cache, [object]);
             if served_class(object, &classes).is_some() {
-                let neighbours = neighbours(context, attributes, object).await;
+                let found = neighbours(&self.by_host, context, attributes, object).await;
+                let neighbours = found.unwrap_or_else(|error| {
+                    let warning =
+                        format!("cannot compare this Ingress with the others of its hosts: {error}");
+                    attributes.warnings.add(warning);
+                    Vec::new()
+                });
+                let classes = ingress_classes(&class_cache, &neighbours);
                 for warning in of_shared_hosts(object, attributes.old, &neighbours, &classes) {
                     attributes.warnings.add(warning);
                 }
@@ -94,22 +112,40 @@ fn of_traefik(spec: &Value, metadata: &Annotated, service: &dyn Fn(&str) -> Opti
     warnings
 }
 
-/// The other Ingresses that mention a host of this one. The list is consistent, since one `kubectl apply` often creates
-/// several.
-async fn neighbours(context: &Context, attributes: &Attributes<'_>, object: &Value) -> Vec<Value> {
-    let all = context.caches.live_list(GROUP, "ingresses", "").await.unwrap_or_else(|error| {
-        attributes.warnings.add(format!("cannot compare this Ingress with the others of its hosts: {error}"));
-        Vec::new()
-    });
+/// The other Ingresses with a host of this one. The read is consistent, since one `kubectl apply` often creates several.
+async fn neighbours(
+    by_host: &Index,
+    context: &Context,
+    attributes: &Attributes<'_>,
+    object: &Value,
+) -> Result<Vec<Value>, Error> {
+    let cache = context.caches.of(GROUP, "ingresses").await?;
+    let terms = Vec::from_iter(compared_hosts(object).into_iter().map(Term::of));
+    let found = by_host.find_live(&context.caches, &cache, &terms, MAX_NEIGHBOURS + 1).await?;
 
-    let names = Vec::from_iter(compared_hosts(object).into_iter().map(|host| format!("{host}\"")));
-    let mentions = |text: &str| names.iter().any(|name| text.contains(name.as_str()));
-    all.iter()
-        .filter(|other| (&*other.namespace, &*other.name) != (attributes.namespace, attributes.name))
-        .filter(|other| str::from_utf8(&other.json()).is_ok_and(mentions))
-        .take(MAX_NEIGHBOURS)
-        .map(|other| other.value())
-        .collect()
+    let others = found
+        .iter()
+        .filter(|other| (&*other.namespace, &*other.name) != (attributes.namespace, attributes.name));
+    Ok(others.take(MAX_NEIGHBOURS).map(|other| other.value()).collect())
+}
+
+/// The hosts of an Ingress's rules; empty for a rule without one.
+fn hosts(ingress: &Object) -> Vec<Term> {
+    #[derive(Default, Deserialize)]
+    struct Routes {
+        spec: Spec,
+    }
+    #[derive(Default, Deserialize)]
+    struct Spec {
+        rules: Vec<Rule>,
+    }
+    #[derive(Deserialize)]
+    struct Rule {
+        host: Option<String>,
+    }
+
+    let Routes { spec } = serde_json::from_slice(&ingress.json()).unwrap_or_default();
+    spec.rules.into_iter().map(|rule| Term::of(rule.host.unwrap_or_default())).collect()
 }
 
 /// The warnings about restrictions that do not cover a whole host.
@@ -143,6 +179,22 @@ fn of_shared_hosts(
 
 fn compared_hosts(ingress: &Value) -> BTreeSet<&str> {
     ingress["spec"]["rules"].items().iter().map(|rule| rule["host"].str()).take(MAX_SHARED_HOSTS).collect()
+}
+
+/// The IngressClasses that [`served_class`] needs for these Ingresses, in the order of names.
+pub(crate) fn ingress_classes<'a>(
+    cache: &Cache,
+    ingresses: impl IntoIterator<Item = &'a Value>,
+) -> Vec<Value> {
+    let mut classes = BTreeMap::new();
+    for name in BTreeSet::from_iter(ingresses.into_iter().map(class_name)) {
+        let found = match name {
+            Some(name) => Vec::from_iter(cache.get("", &name)),
+            None => Vec::from_iter(cache.list("").into_iter().filter(|class| may_be_default(class))),
+        };
+        classes.extend(found.into_iter().map(|class| (class.name.clone(), class.value())));
+    }
+    classes.into_values().collect()
 }
 
 /// The class of an Ingress, if the built-in ingress serves it.
@@ -251,5 +303,35 @@ mod tests {
     fn extreme_ingresses_are_reviewed() {
         let classes = [class("windlass", class::CONTROLLER, true)];
         extremes::check(&["Ingress"], |object| drop(of_ingress("app", object, &classes, &|_| None)));
+    }
+
+    #[test]
+    fn only_the_named_or_the_default_classes_are_read() {
+        let classes = ["a", "b", "c"].map(|name| class(name, class::CONTROLLER, name == "b"));
+        let cache = Cache::with_objects(GROUP, "ingressclasses", &classes);
+
+        for (name, expected) in [(Some("c"), &["c"][..]), (Some("missing"), &[]), (None, &["b"])] {
+            let found = ingress_classes(&cache, [&json!({"spec": {"ingressClassName": name}})]);
+            assert_eq!(Vec::from_iter(found.iter().map(|class| class["metadata"]["name"].str())), expected);
+        }
+    }
+
+    #[test]
+    fn ingresses_are_found_by_their_exact_host() {
+        let ingress =
+            |name: &str, spec: Value| json!({"metadata": {"namespace": "app", "name": name}, "spec": spec});
+        let ingresses = [
+            ingress("two", json!({"rules": [{"host": "b.test"}, {"host": "a.test"}]})),
+            ingress("subdomain", json!({"rules": [{"host": "www.a.test"}]})),
+            ingress("hostless", json!({"rules": [{"http": {}}]})),
+            ingress("no-rules", json!({"defaultBackend": {}})),
+        ];
+        let cache = Cache::with_objects(GROUP, "ingresses", &ingresses);
+        let index = IngressWarnings::default().by_host;
+
+        for (host, expected) in [("a.test", "two"), ("", "hostless")] {
+            let found = index.find(&cache, &[Term::of(host)], usize::MAX);
+            assert_eq!(Vec::from_iter(found.iter().map(|ingress| &*ingress.name)), [expected]);
+        }
     }
 }

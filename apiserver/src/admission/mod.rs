@@ -53,7 +53,7 @@ use futures_util::future::FutureExt;
 use serde_json::Value;
 
 pub(crate) use self::default_class::default_storage_class;
-pub(crate) use self::ingress_warnings::served_class;
+pub(crate) use self::ingress_warnings::{ingress_classes, served_class};
 use crate::auth::Authorizer;
 use crate::egress::Egress;
 use crate::error::Error;
@@ -238,7 +238,7 @@ fn plugins(
         ("ClusterTrustBundleAttest", Box::new(certificates::ClusterTrustBundleAttest), true),
         ("CertificateSubjectRestriction", Box::new(certificates::CertificateSubjectRestriction), true),
         ("DefaultIngressClass", Box::new(default_class::INGRESS), true),
-        ("IngressWarnings", Box::new(ingress_warnings::IngressWarnings), true),
+        ("IngressWarnings", Box::<ingress_warnings::IngressWarnings>::default(), true),
         ("DenyServiceExternalIPs", Box::new(external_ips::DenyServiceExternalIPs), false),
         ("PodTopologyLabels", Box::new(topology_labels::PodTopologyLabels), true),
         ("NodeDeclaredFeatureValidator", Box::new(declared_features::NodeDeclaredFeatureValidator), true),

@@ -7,20 +7,25 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{PolicyRule, RoleRef, Subject};
-use parking_lot::RwLock;
 use serde::Deserialize;
 
 use super::authorize::Decision;
 use crate::error::{Error, aggregate};
 use crate::request::{Access, User};
-use crate::storage::{Cache, Caches, Object, find_by_name};
+use crate::storage::{Cache, Caches, Index, Object, Term, find_by_name};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The RBAC authorizer.
-#[derive(Default)]
 pub(crate) struct Rbac {
-    cluster_bindings: RwLock<Arc<ClusterBindings>>,
+    /// ClusterRoleBindings by subject.
+    cluster_bindings: Index,
+}
+
+impl Default for Rbac {
+    fn default() -> Self {
+        Self { cluster_bindings: Index::new(subjects) }
+    }
 }
 
 /// A Role or a ClusterRole.
@@ -101,7 +106,7 @@ impl Rbac {
             };
             visitor(&grant, role.and_then(|role| role.typed::<Role>()).as_deref())
         };
-        let found = self.indexed(&cluster_bindings).grants(&user.name, &groups).find_map(&mut visit);
+        let found = self.cluster_grants(&cluster_bindings, &user.name, &groups).find_map(&mut visit);
         if found.is_some() || namespace.is_empty() {
             return Ok(found);
         }
@@ -110,15 +115,23 @@ impl Rbac {
         Ok(grants.find_map(visit))
     }
 
-    fn indexed(&self, cache: &Cache) -> Arc<ClusterBindings> {
-        let (version, known) = (cache.version(), self.cluster_bindings.read().clone());
-        if known.version == Some(version) {
-            return known;
-        }
-        let fresh = Arc::new(ClusterBindings::new(&cache.list(""), version));
-        *self.cluster_bindings.write() = fresh.clone();
-        fresh
+    /// The ClusterRoleBindings that apply to a user, in the order of names.
+    fn cluster_grants(
+        &self,
+        cache: &Cache,
+        user: &str,
+        groups: &BTreeSet<&str>,
+    ) -> impl Iterator<Item = Grant> {
+        let terms = Vec::from_iter(groups.iter().chain([&user]).map(Term::of));
+        let bindings = self.cluster_bindings.find(cache, &terms, usize::MAX);
+        bindings.into_iter().filter_map(move |object| Grant::of(object.typed()?, user, groups))
     }
+}
+
+/// The names of a binding's users and groups. [`Grant::of`] tells a user from a group of the same name.
+fn subjects(object: &Object) -> Vec<Term> {
+    let Some(binding) = object.typed::<Binding>() else { return Vec::new() };
+    binding.users.keys().chain(binding.groups.keys()).map(Term::of).collect()
 }
 
 /// The rules of [`Rbac::rules`], read consistently: a binding may have been written or deleted a moment ago.
@@ -235,39 +248,6 @@ impl Grant {
     }
 }
 
-/// All ClusterRoleBindings, found by subject.
-#[derive(Default)]
-struct ClusterBindings {
-    /// The version of the cache that this index was built from.
-    version: Option<u64>,
-    bindings: Vec<Arc<Binding>>,
-    /// Positions of a binding and of its subject.
-    by_user: HashMap<String, Vec<(usize, usize)>>,
-    by_group: HashMap<String, Vec<(usize, usize)>>,
-}
-
-impl ClusterBindings {
-    fn new(objects: &[Arc<Object>], version: u64) -> Self {
-        let bindings: Vec<Arc<Binding>> = objects.iter().filter_map(|object| object.typed()).collect();
-        let [mut by_user, mut by_group] = [(); 2].map(|()| HashMap::<_, Vec<_>>::new());
-        for (at, binding) in bindings.iter().enumerate() {
-            for (index, subjects) in [(&mut by_user, &binding.users), (&mut by_group, &binding.groups)] {
-                for (name, subject) in subjects {
-                    index.entry(name.clone()).or_default().push((at, *subject));
-                }
-            }
-        }
-        Self { version: Some(version), bindings, by_user, by_group }
-    }
-
-    fn grants(&self, user: &str, groups: &BTreeSet<&str>) -> impl Iterator<Item = Grant> {
-        let by_group = groups.iter().filter_map(|group| self.by_group.get(*group));
-        let mut found: Vec<_> = self.by_user.get(user).into_iter().chain(by_group).flatten().collect();
-        found.sort_unstable();
-        found.into_iter().map(|&(at, subject)| Grant { binding: self.bindings[at].clone(), subject })
-    }
-}
-
 /// Whether a rule covers the action.
 pub(super) fn allows(rule: &PolicyRule, access: &Access) -> bool {
     if !rule.verbs.iter().any(|verb| verb == "*" || *verb == access.verb) {
@@ -332,7 +312,8 @@ mod tests {
             let (object, groups) =
                 (binding(namespace, "b", subjects.clone()), groups.iter().copied().collect());
             let direct = Grant::of(object.typed().unwrap(), user, &groups);
-            let indexed = ClusterBindings::new(&[object], 0).grants(user, &groups).next();
+            let cache = Cache::with_objects(GROUP, "clusterrolebindings", &[object.value()]);
+            let indexed = Rbac::default().cluster_grants(&cache, user, &groups).next();
             for grant in [direct, indexed] {
                 assert_eq!(grant.map(|grant| grant.describe()).as_deref(), expected, "{user}");
             }

@@ -19,7 +19,7 @@ mod timestamps;
 
 pub(crate) use claim_status::check as check_claim_status;
 pub(crate) use pod_certificates::check as check_pod_certificate;
-pub(crate) use services::Repair;
+pub(crate) use services::{Repair, by_node_port};
 pub(crate) use strategy::{Endpoint, Review, is_review, strategy};
 
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::auth::Authorizer;
 use crate::error::Error;
 use crate::request::Request;
 use crate::settings::ClusterArgs;
-use crate::storage::{Caches, Store};
+use crate::storage::{Caches, Index, Store};
 
 /// Runs the hooks of kinds, and holds what they may use.
 pub(crate) struct Registry {
@@ -41,6 +41,8 @@ pub(crate) struct Registry {
     pub(crate) caches: Arc<Caches>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) services: ClusterArgs,
+    /// The result of [`by_node_port`].
+    pub(crate) by_node_port: Index,
 }
 
 impl Registry {

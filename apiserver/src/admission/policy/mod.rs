@@ -15,9 +15,10 @@ use compiled::{Binding, Policy};
 use serde_json::Value;
 
 use super::manifests::Manifests;
+use super::matching::RuleIndex;
 use super::{Attributes, Context};
 use crate::error::Error;
-use crate::storage::Object;
+use crate::storage::{Index, Object, Term};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -41,11 +42,29 @@ struct ConfigurationError {
 /// A policy and its bindings.
 type Bound = (Arc<Policy>, Vec<Arc<Binding>>);
 
-/// The `mutating` or `validating` policies that have bindings: those from files, and then the stored ones.
+/// The indexes of the stored policies of one kind, and of their bindings.
+struct Indexes {
+    policies: RuleIndex,
+    /// By `policyName`.
+    bindings: Index,
+}
+
+impl Default for Indexes {
+    fn default() -> Self {
+        let policy_name = |object: &Object| {
+            Vec::from_iter(object.typed::<Binding>().map(|binding| Term::of(&binding.spec.policy_name)))
+        };
+        Self { policies: RuleIndex::default(), bindings: Index::new(policy_name) }
+    }
+}
+
+/// The `mutating` or `validating` policies that have bindings and may match a request: those from files, and then the
+/// stored ones.
 async fn bound_policies(
     context: &Context,
     attributes: &Attributes<'_>,
     manifests: &Manifests,
+    indexes: &Indexes,
     kind: &str,
 ) -> Result<Vec<Bound>, Error> {
     let mut all = Vec::new();
@@ -57,11 +76,15 @@ async fn bound_policies(
         return Ok(all);
     }
 
-    let bindings =
-        context.caches.of_readable(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
-    if !bindings.is_empty() {
-        let policies = context.caches.of_readable(GROUP, &format!("{kind}admissionpolicies")).await?;
-        all.extend(bind(bindings.iter(), |name| policies.get("", name)));
+    let bindings = context.caches.of_readable(GROUP, &format!("{kind}admissionpolicybindings")).await?;
+    if bindings.is_empty() {
+        return Ok(all);
+    }
+
+    let policies = context.caches.of_readable(GROUP, &format!("{kind}admissionpolicies")).await?;
+    for policy in indexes.policies.candidates(&policies, attributes.resource) {
+        let own = indexes.bindings.find(&bindings, &[Term::of(&policy.name)], usize::MAX);
+        all.extend(bind(own.iter(), |name| (name == &*policy.name).then(|| policy.clone())));
     }
     Ok(all)
 }
@@ -87,10 +110,11 @@ async fn find_matching(
     attributes: &Attributes<'_>,
     object: &Value,
     manifests: &Manifests,
+    indexes: &Indexes,
     kind: &str,
 ) -> Result<Vec<Result<Invocation, ConfigurationError>>, Error> {
     let mut all = Vec::new();
-    for (policy, bindings) in bound_policies(context, attributes, manifests, kind).await? {
+    for (policy, bindings) in bound_policies(context, attributes, manifests, indexes, kind).await? {
         let Some(matched) = policy.matches.matched_version(context, attributes, object).await? else {
             continue;
         };

@@ -10,7 +10,7 @@ use api::{Resource, Schema, apply, decode, defaults, patch, schema};
 use serde_json::{Value, json};
 
 use super::compiled::Mutation;
-use super::{Invocation, find_matching};
+use super::{Indexes, Invocation, find_matching};
 use crate::admission::expressions::{self, Activation};
 use crate::admission::manifests::Manifests;
 use crate::admission::matching::accept_mutation;
@@ -23,6 +23,7 @@ use crate::registry::{bounds, is_review};
 #[derive(Default)]
 pub(in super::super) struct Mutating {
     pub(in super::super) manifests: Manifests,
+    indexes: Indexes,
 }
 
 impl Mutating {
@@ -40,7 +41,9 @@ impl Mutating {
             return Ok(());
         }
         let mut denials = Vec::new();
-        for invocation in find_matching(context, attributes, object, &self.manifests, "mutating").await? {
+        for invocation in
+            find_matching(context, attributes, object, &self.manifests, &self.indexes, "mutating").await?
+        {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
                 Err(invalid) if invalid.policy.ignores_errors => continue,

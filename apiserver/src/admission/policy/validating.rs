@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::compiled::Validation;
-use super::{Invocation, find_matching};
+use super::{Indexes, Invocation, find_matching};
 use crate::admission::expressions::{self, Activation};
 use crate::admission::manifests::Manifests;
 use crate::admission::{Attributes, Context, Outcome, Plugin};
@@ -30,6 +30,7 @@ const MAX_AUDIT_VALUE_CHARACTERS: usize = 10 * 1024;
 #[derive(Default)]
 pub(in super::super) struct Validating {
     pub(in super::super) manifests: Manifests,
+    indexes: Indexes,
 }
 
 /// Why an object is rejected.
@@ -83,7 +84,9 @@ impl Plugin for Validating {
         };
         let mut audit_values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut failures = Vec::new();
-        for invocation in find_matching(context, attributes, object, &self.manifests, "validating").await? {
+        for invocation in
+            find_matching(context, attributes, object, &self.manifests, &self.indexes, "validating").await?
+        {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
                 Err(invalid) if invalid.policy.ignores_errors => continue,

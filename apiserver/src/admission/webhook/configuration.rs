@@ -9,13 +9,15 @@ use serde_json::Value;
 
 use crate::admission::expressions::{self, Activation, Conditions};
 use crate::admission::manifests::Manifests;
-use crate::admission::matching::Matches;
+use crate::admission::matching::{Matches, RuleIndex};
 use crate::admission::{Attributes, Context};
 use crate::error::Error;
 use crate::registry::is_review;
 use crate::storage::Object;
 
 const GROUP: &str = "admissionregistration.k8s.io";
+pub(super) const MUTATING: &str = "mutatingwebhookconfigurations";
+pub(super) const VALIDATING: &str = "validatingwebhookconfigurations";
 
 /// A `MutatingWebhookConfiguration` or a `ValidatingWebhookConfiguration`.
 #[derive(Debug, Deserialize)]
@@ -40,11 +42,13 @@ pub(super) struct Webhook {
     pub(super) reinvocation_policy: String,
 }
 
-/// The mutating or validating webhooks in call order, each with its configuration. Those from files come first.
-pub(super) async fn all(
+/// The mutating or validating webhooks that may match a request, in call order, each with its configuration. Those from
+/// files come first.
+pub(super) async fn candidates(
     context: &Context,
     attributes: &Attributes<'_>,
     manifests: &Manifests,
+    index: &RuleIndex,
     plural: &str,
 ) -> Result<Vec<(Arc<Object>, Arc<Webhook>)>, Error> {
     let mut configurations = Vec::new();
@@ -53,9 +57,8 @@ pub(super) async fn all(
     }
     // No stored webhook sees admission configuration, so that it cannot lock everybody out.
     if attributes.resource.group != GROUP {
-        let mut stored = context.caches.of_readable(GROUP, plural).await?.list("");
-        stored.sort_by(|one, other| one.name.cmp(&other.name));
-        configurations.extend(stored);
+        let cache = context.caches.of_readable(GROUP, plural).await?;
+        configurations.extend(index.candidates(&cache, attributes.resource));
     }
 
     let mut hooks = Vec::new();
@@ -64,6 +67,25 @@ pub(super) async fn all(
         hooks.extend(configuration.webhooks.iter().map(|hook| (object.clone(), hook.clone())));
     }
     Ok(hooks)
+}
+
+/// The position of a webhook among all mutating ones, matching or not, which the keys of its audit annotations have.
+pub(super) async fn mutating_position(
+    context: &Context,
+    manifests: &Manifests,
+    owner: &Object,
+    hook: &Webhook,
+) -> Result<usize, Error> {
+    let stored = context.caches.of(GROUP, MUTATING).await?.list("");
+    let from_files = manifests.current();
+    let all = from_files.iter().flat_map(|objects| objects.configurations.values()).chain(&stored);
+
+    let earlier = all.take_while(|object| object.name != owner.name);
+    let earlier: usize =
+        earlier.filter_map(|object| Some(object.typed::<Configuration>()?.webhooks.len())).sum();
+    let own = owner.typed::<Configuration>();
+    let own = own.and_then(|own| own.webhooks.iter().position(|other| other.name == hook.name));
+    Ok(earlier + own.unwrap_or_default())
 }
 
 /// Reviews are exempt, so that a webhook cannot break authentication and authorization.

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 use tracing::warn;
 
 use super::manifests::Manifests;
-use super::matching::{accept_mutation, convert};
+use super::matching::{RuleIndex, accept_mutation, convert};
 use super::reinvocation::Reinvocation;
 use super::{Attributes, Context, Outcome, Plugin};
 use crate::egress::webhook::Client;
@@ -25,7 +25,7 @@ use crate::metrics::{WEBHOOK_FAIL_OPEN, WEBHOOK_REJECTIONS, WEBHOOK_SECONDS};
 use crate::registry::bounds;
 use crate::scheme::protobuf_schema;
 use annotations::Annotator;
-use configuration::Webhook;
+use configuration::{MUTATING, VALIDATING, Webhook};
 use review::AdmissionResponse;
 
 /// Why a webhook did not admit a request.
@@ -134,6 +134,7 @@ fn timeout(seconds: Option<u64>, time_left: Option<Duration>) -> Duration {
 pub(super) struct Validating {
     pub(super) client: Client,
     pub(super) manifests: Manifests,
+    index: RuleIndex,
 }
 
 impl Plugin for Validating {
@@ -144,8 +145,7 @@ impl Plugin for Validating {
     async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
         let mut calls = Vec::new();
         let hooks =
-            configuration::all(context, attributes, &self.manifests, "validatingwebhookconfigurations")
-                .await?;
+            configuration::candidates(context, attributes, &self.manifests, &self.index, VALIDATING).await?;
         for (owner, hook) in hooks {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
             let convert = |object| convert(context, attributes.resource, &matched, object);
@@ -178,6 +178,7 @@ impl Plugin for Validating {
 pub(super) struct Mutating {
     pub(super) client: Client,
     pub(super) manifests: Manifests,
+    index: RuleIndex,
 }
 
 impl Mutating {
@@ -195,13 +196,15 @@ impl Mutating {
             return Ok(());
         }
         let hooks =
-            configuration::all(context, attributes, &self.manifests, "mutatingwebhookconfigurations").await?;
-        for (index, (owner, hook)) in hooks.into_iter().enumerate() {
+            configuration::candidates(context, attributes, &self.manifests, &self.index, MUTATING).await?;
+        for (owner, hook) in hooks {
             let Some(matched) = hook.matched_version(context, attributes, object).await? else { continue };
             let id = format!("{}/{}", owner.name, hook.name);
             if !round.includes(&id) {
                 continue;
             }
+
+            let index = configuration::mutating_position(context, &self.manifests, &owner, &hook).await?;
             let to_matched = |object| convert(context, attributes.resource, &matched, object);
             let objects =
                 [to_matched(object).await?, to_matched(attributes.old.unwrap_or(&Value::Null)).await?];

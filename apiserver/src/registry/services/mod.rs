@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::request::Request;
 use allocations::{Allocator, Owner};
 
+pub(crate) use node_ports::by_node_port;
 pub(crate) use repair::Repair;
 
 /// Releases the cluster IPs and node ports of a deleted Service, and deletes its Endpoints.

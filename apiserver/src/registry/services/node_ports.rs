@@ -5,12 +5,27 @@ use std::collections::{HashMap, HashSet};
 use k8s_openapi::api::core::v1::ServiceSpec;
 use serde_json::json;
 
-use super::allocations::{Allocation, Allocator, ports_prefix};
+use super::allocations::{self, Allocation, Allocator, ports_prefix};
 use super::candidates::{band, shuffled};
 use crate::error::Error;
+use crate::storage::{Index, Object, Term};
 
 /// Random ports that are tried before the reserved ones are listed.
 const RANDOM_ATTEMPTS: usize = 8;
+
+/// An index of Services by their node ports.
+pub(crate) fn by_node_port() -> Index {
+    Index::new(|service: &Object| {
+        if !str::from_utf8(&service.json()).is_ok_and(|json| json.contains("odePort")) {
+            return Vec::new();
+        }
+
+        let spec = super::read(&service.value()).unwrap_or_default();
+        let ports =
+            allocations::of(&spec).into_iter().filter(|allocation| matches!(allocation, Allocation::Port(_)));
+        ports.map(Term::of).collect()
+    })
+}
 
 fn is_exposed(spec: &ServiceSpec) -> bool {
     matches!(spec.type_.as_deref(), Some("NodePort" | "LoadBalancer"))
@@ -193,20 +208,50 @@ async fn allocate_dynamic(allocator: &mut Allocator<'_>) -> Result<i32, Error> {
     if let Some(port) = allocator.dry_run_port() {
         return Ok(port.into());
     }
-    let (first, last) = allocator.registry.services.service_node_port_range;
+    let registry = allocator.registry;
+    let (first, last) = registry.services.service_node_port_range;
     let size = u128::from(last - first) + 1;
+    let ports =
+        || shuffled(size, band(size, 32, 128)).map(move |offset| first + u16::try_from(offset).unwrap_or(0));
 
-    for (tries, offset) in shuffled(size, band(size, 32, 128)).enumerate() {
-        if tries == RANDOM_ATTEMPTS && allocator.reserved_ports.is_none() {
-            let store = &allocator.registry.store;
-            let keys = store.kv.keys(&ports_prefix(store)).await?;
-            allocator.reserved_ports = Some(keys.iter().filter_map(|port| port.parse().ok()).collect());
+    if allocator.reserved_ports.is_none() {
+        // Each attempt is a write to the store. The cache only spares hopeless ones, and never decides.
+        let services = registry.caches.of("", "services").await?;
+        let seems_free = |port: &u16| {
+            registry.by_node_port.find(&services, &[Term::of(Allocation::Port(*port))], 1).is_empty()
+        };
+        for port in Vec::from_iter(ports().filter(seems_free).take(RANDOM_ATTEMPTS)) {
+            if allocator.take(Allocation::Port(port)).await? {
+                return Ok(port.into());
+            }
         }
-        let port = first + u16::try_from(offset).unwrap_or(0);
+
+        let keys = registry.store.kv.keys(&ports_prefix(&registry.store)).await?;
+        allocator.reserved_ports = Some(keys.iter().filter_map(|port| port.parse().ok()).collect());
+    }
+
+    for port in ports() {
         let is_reserved = allocator.reserved_ports.as_ref().is_some_and(|ports| ports.contains(&port));
         if !is_reserved && allocator.take(Allocation::Port(port)).await? {
             return Ok(port.into());
         }
     }
     Err(Error::internal("failed to allocate a nodePort: range is full"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn services_are_found_by_their_node_ports() {
+        let spec = json!({"clusterIPs": ["10.0.0.1"], "ports": [{"port": 80, "nodePort": 30001}],
+            "healthCheckNodePort": 30002});
+        let service = json!({"metadata": {"namespace": "a", "name": "b"}, "spec": spec});
+        let cache = crate::storage::Cache::with_objects("", "services", &[service]);
+
+        for (port, expected) in [(30001, 1), (30002, 1), (80, 0)] {
+            assert_eq!(by_node_port().find(&cache, &[Term::of(Allocation::Port(port))], 1).len(), expected);
+        }
+    }
 }
