@@ -10,11 +10,10 @@ use api::json::JsonExt;
 use futures_util::future::{join_all, select_all};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
-    APIService, APIServiceSpec, ServiceReference,
-};
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, APIServiceSpec};
 use process::Reloading;
 use process::health::Check;
+use serde::Deserialize;
 use serde_json::Value;
 
 use self::availability::{Failure, check_endpoints};
@@ -29,7 +28,7 @@ use crate::metrics::{self, UNAVAILABLE_API_SERVICES, UNAVAILABLE_API_SERVICES_TO
 use crate::registry::crd::set_condition;
 use crate::request::{Request, Verb};
 use crate::settings::AggregationArgs;
-use crate::storage::{Cache, Object};
+use crate::storage::{Cache, Index, Object, Term};
 use crate::tls::{self, unverified};
 
 /// The interval between checks of an available server.
@@ -44,90 +43,186 @@ const LOCAL_CONDITION: (&str, &str, &str) = ("True", "Local", "Local APIServices
 
 /// The last availability check of an aggregated API server.
 struct Availability {
-    at: Instant,
-    /// The spec and the revisions of the Service and its slices. A change makes the check due.
-    fingerprint: String,
+    inputs: Inputs,
+    /// When the check is repeated with the same inputs; `None` if they alone decide its result.
+    expires: Option<Instant>,
     delegate: Arc<Delegate>,
     result: Result<(), Failure>,
 }
 
+/// The objects that a check reads. A change makes the check due.
+struct Inputs {
+    api_service: Arc<APIService>,
+    service: Option<Arc<Object>>,
+    slices: Vec<Arc<Object>>,
+}
+
+impl Availability {
+    fn is_current(&self, new: &Inputs, now: Instant) -> bool {
+        let old = &self.inputs;
+        let revision = |object: &Arc<Object>| object.revision;
+        self.expires.is_none_or(|expires| now < expires)
+            && (Arc::ptr_eq(&old.api_service, &new.api_service)
+                || old.api_service.spec == new.api_service.spec)
+            && old.service.as_ref().map(revision) == new.service.as_ref().map(revision)
+            && old.slices.iter().map(revision).eq(new.slices.iter().map(revision))
+    }
+
+    /// The status, reason and message of the condition `Available`.
+    fn condition(&self) -> (&str, &str, &str) {
+        match &self.result {
+            Ok(()) => ("True", "Passed", "all checks passed"),
+            Err(failure) => ("False", failure.reason, &failure.message),
+        }
+    }
+}
+
+/// The watch caches that the controller reads.
+struct Sources {
+    api_services: Arc<Cache>,
+    services: Arc<Cache>,
+    slices: Arc<Cache>,
+    slices_by_service: Index,
+}
+
+impl Sources {
+    /// `None` for a local APIService.
+    fn inputs(&self, api_service: &Arc<APIService>) -> Option<Inputs> {
+        let reference = api_service.spec.as_ref()?.service.as_ref()?;
+        let namespace = reference.namespace.as_deref().unwrap_or_default();
+        let name = reference.name.as_deref().unwrap_or_default();
+        Some(Inputs {
+            api_service: api_service.clone(),
+            service: self.services.get(namespace, name),
+            slices: self.slices_by_service.find(&self.slices, &[Term::of((namespace, name))], usize::MAX),
+        })
+    }
+}
+
+/// The namespace and name of an EndpointSlice's Service. [`Object::labels`] would keep the labels of every slice.
+fn service_of(slice: &Object) -> Vec<Term> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        labels: Labels,
+    }
+    #[derive(Deserialize)]
+    struct Labels {
+        #[serde(rename = "kubernetes.io/service-name")]
+        service: String,
+    }
+
+    let metadata = serde_json::from_slice::<Metadata>(&slice.metadata()).ok();
+    Vec::from_iter(metadata.map(|metadata| Term::of((&slice.namespace, metadata.labels.service))))
+}
+
 /// Keeps the delegates and their conditions up to date until shutdown.
 pub(super) async fn run(client: Loopback, egress: Arc<Egress>, flags: AggregationArgs, known: Check) {
-    let names =
-        [("apiregistration.k8s.io", "apiservices"), ("", "services"), ("discovery.k8s.io", "endpointslices")];
-    let mut caches: Vec<Arc<Cache>> = Vec::new();
-    for (group, plural) in names {
-        caches.push(client.cache(group, plural, RETRY_INTERVAL).await);
-    }
-    let mut changes: Vec<_> = caches.iter().map(|cache| cache.subscribe()).collect();
+    let sources = Sources {
+        api_services: client.cache("apiregistration.k8s.io", "apiservices", RETRY_INTERVAL).await,
+        services: client.cache("", "services", RETRY_INTERVAL).await,
+        slices: client.cache("discovery.k8s.io", "endpointslices", RETRY_INTERVAL).await,
+        slices_by_service: Index::new(service_of),
+    };
+    let mut changes =
+        [&sources.api_services, &sources.services, &sources.slices].map(|cache| cache.subscribe());
     let mut checked = HashMap::new();
     let mut retries = Retries::default();
+    // A run that panicked may have left delegates behind.
+    let mut is_published = false;
+
     loop {
         changes.iter_mut().for_each(|change| drop(change.borrow_and_update()));
-        sync(&client, &egress, &flags, &caches, &mut checked, &mut retries).await;
+        let listed = sources.api_services.list("").into_iter();
+        let services =
+            Vec::from_iter(listed.filter_map(|object| object.typed().map(|typed| (object, typed))));
+        let has_changed = check_due(&egress, &flags, &sources, &services, &mut checked, &retries).await;
+        if has_changed || !is_published {
+            metrics::retain_api_services(|name| checked.contains_key(name));
+            client.scheme.set_delegates(checked.values().map(|checked| checked.delegate.clone()).collect());
+            is_published = true;
+        }
+        write_conditions(&client, &sources.api_services, &services, &checked, &mut retries).await;
         known.pass();
-        let are_all_available = checked.values().all(|checked: &Availability| checked.result.is_ok());
-        let change = select_all(changes.iter_mut().map(|change| Box::pin(change.changed())));
+
+        let is_failing = checked.values().any(|checked| checked.result.is_err() && checked.expires.is_some());
         let recheck =
-            tokio::time::Instant::now() + if are_all_available { RECHECK_INTERVAL } else { RETRY_INTERVAL };
+            tokio::time::Instant::now() + if is_failing { RETRY_INTERVAL } else { RECHECK_INTERVAL };
+        let change = select_all(changes.iter_mut().map(|change| Box::pin(change.changed())));
         retries::wait(&[retries.next(), Some(recheck)], change).await;
         tokio::time::sleep(DEBOUNCE).await;
     }
 }
 
-async fn sync(
-    client: &Loopback,
+/// Runs the checks that are due, and forgets those of APIServices that are gone. Returns whether `checked` changed.
+async fn check_due(
     egress: &Egress,
     flags: &AggregationArgs,
-    caches: &[Arc<Cache>],
-    checked: &mut HashMap<String, Availability>,
+    sources: &Sources,
+    services: &[(Arc<Object>, Arc<APIService>)],
+    checked: &mut HashMap<Box<str>, Availability>,
+    retries: &Retries,
+) -> bool {
+    let mut previous = std::mem::replace(checked, HashMap::with_capacity(checked.len()));
+    let now = Instant::now();
+    let mut checks = Vec::new();
+    for (object, service) in services {
+        let Some(inputs) = sources.inputs(service) else { continue };
+        let known = match previous.remove_entry(&object.name) {
+            Some((name, known)) if known.is_current(&inputs, now) => {
+                checked.insert(name, Availability { inputs, ..known });
+                continue;
+            }
+            // Without a result, the service is new or its last check panicked.
+            None if !retries.is_due(&retries::reference(&sources.api_services.resource, &object.value())) => {
+                continue;
+            }
+            known => known.map(|(_, known)| known),
+        };
+        checks.push(process::contained(async move {
+            (object.name.clone(), check_server(egress, flags, inputs, known).await)
+        }));
+    }
+
+    let has_changed = !checks.is_empty() || !previous.is_empty();
+    for (name, availability) in join_all(checks).await.into_iter().flatten() {
+        UNAVAILABLE_API_SERVICES.with_label_values(&[&*name]).set(availability.result.is_err().into());
+        checked.insert(name, availability);
+    }
+    has_changed
+}
+
+/// Writes the conditions that differ. Each group version of a CRD has a local APIService, and each change of a Service
+/// runs this, so the others are not parsed.
+async fn write_conditions(
+    client: &Loopback,
+    cache: &Cache,
+    services: &[(Arc<Object>, Arc<APIService>)],
+    checked: &HashMap<Box<str>, Availability>,
     retries: &mut Retries,
 ) {
-    let services: Vec<_> = caches[0]
-        .list("")
-        .iter()
-        .filter_map(|object| Some((object.clone(), object.typed::<APIService>()?)))
-        .collect();
-    let checks = services.iter().filter_map(|(object, service)| {
-        let spec = service.spec.as_ref()?;
-        let reference = spec.service.as_ref()?;
-        let known = checked.remove(&*object.name);
-        // Without a result, the service is new or its last check panicked.
-        if known.is_none() && !retries.is_due(&retries::reference(&caches[0].resource, &object.value())) {
-            return None;
+    for (object, service) in services {
+        let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
+        let wanted = if is_local {
+            Some(LOCAL_CONDITION)
+        } else {
+            checked.get(&object.name).map(Availability::condition)
+        };
+        if wanted.is_some_and(|wanted| has_condition(service, wanted)) {
+            continue;
         }
-        Some(process::contained(async {
-            (object.name.to_string(), check_server(egress, flags, caches, spec, reference, known).await)
-        }))
-    });
-    let checks: Vec<_> = checks.collect();
-    let checks = join_all(checks).await;
 
-    *checked = checks.into_iter().flatten().collect();
-    metrics::retain_api_services(|name| checked.contains_key(name));
-    for (name, checked) in &*checked {
-        UNAVAILABLE_API_SERVICES.with_label_values(&[name]).set(checked.result.is_err().into());
-    }
-    client.scheme.set_delegates(checked.values().map(|checked| checked.delegate.clone()).collect());
-    // Each group version of a CRD has a local APIService, and each change of a Service runs this loop.
-    for (object, service) in services.iter().filter(|(_, service)| !is_marked_local(service)) {
-        let (cache, value) = (&*caches[0], object.value());
+        let value = object.value();
         let reference = retries::reference(&cache.resource, &value);
         let work = async {
-            match checked.get(&*object.name).map(|checked| &checked.result) {
-                None if service.spec.as_ref().is_some_and(|spec| spec.service.is_some()) => {
+            match wanted {
+                _ if is_local => mark_local(client, cache, object).await,
+                Some(condition) => write_condition(client, cache, value, condition).await,
+                None => {
                     let condition =
                         ("False", "FailedDiscoveryCheck", "internal error while checking the server");
                     write_condition(client, cache, value, condition)
                         .await
                         .and(Err(Error::internal(process::Panicked)))
-                }
-                None => mark_local(client, cache, object).await,
-                Some(Ok(())) => {
-                    write_condition(client, cache, value, ("True", "Passed", "all checks passed")).await
-                }
-                Some(Err(failure)) => {
-                    write_condition(client, cache, value, ("False", failure.reason, &failure.message)).await
                 }
             }
         };
@@ -135,15 +230,14 @@ async fn sync(
     }
 }
 
-fn is_marked_local(service: &APIService) -> bool {
-    let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
+/// Whether the condition `Available` has this status, reason and message.
+fn has_condition(service: &APIService, wanted: (&str, &str, &str)) -> bool {
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    is_local
-        && conditions.any(|condition| {
-            let reason = condition.reason.as_deref().unwrap_or_default();
-            let message = condition.message.as_deref().unwrap_or_default();
-            condition.type_ == "Available" && (condition.status.as_str(), reason, message) == LOCAL_CONDITION
-        })
+    conditions.any(|condition| {
+        let reason = condition.reason.as_deref().unwrap_or_default();
+        let message = condition.message.as_deref().unwrap_or_default();
+        condition.type_ == "Available" && (condition.status.as_str(), reason, message) == wanted
+    })
 }
 
 /// Marks a local APIService as available. The write has no field manager, like upstream's on create.
@@ -187,38 +281,21 @@ async fn write_condition(
     }
 }
 
-/// Checks one server, unless its last check is still current.
+/// Checks one server. `known` is its previous check.
 async fn check_server(
     egress: &Egress,
     flags: &AggregationArgs,
-    caches: &[Arc<Cache>],
-    spec: &APIServiceSpec,
-    reference: &ServiceReference,
+    inputs: Inputs,
     known: Option<Availability>,
 ) -> Availability {
+    let spec = inputs.api_service.spec.as_ref().expect("only an APIService with a Service has inputs");
+    let reference = spec.service.as_ref().expect("only an APIService with a Service has inputs");
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let (namespace, name) = (text(&reference.namespace), text(&reference.name));
-    let service = caches[1].get(&namespace, &name);
-    let slices: Vec<_> = caches[2]
-        .list(&namespace)
-        .iter()
-        .filter_map(|object| Some((object.revision, object.typed::<EndpointSlice>()?)))
-        .filter(|(_, slice)| belongs_to(slice, &name))
-        .collect();
-    let revisions: Vec<i64> = service
-        .iter()
-        .map(|object| object.revision)
-        .chain(slices.iter().map(|(revision, _)| *revision))
-        .collect();
-    let fingerprint = format!("{revisions:?} {spec:?}");
-    let is_current = |known: &Availability| {
-        let ttl = if known.result.is_ok() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
-        known.fingerprint == fingerprint && known.at.elapsed() < ttl
-    };
-    let known = match known {
-        Some(known) if is_current(&known) => return known,
-        known => known,
-    };
+    let slices = inputs.slices.iter().filter(|slice| *slice.namespace == *namespace);
+    let slices = slices.filter_map(|slice| slice.typed::<EndpointSlice>());
+    let slices = Vec::from_iter(slices.filter(|slice| belongs_to(slice, &name)));
+
     let documents = known.map_or_else(Arc::<Documents>::default, |known| known.delegate.documents.to_stale());
     let port = u16::try_from(availability::port(reference)).unwrap_or_default();
     let (tls, tls_result) = match tls_config(flags, spec) {
@@ -238,14 +315,20 @@ async fn check_server(
         is_available: false,
         documents,
     };
-    let service = service.and_then(|object| object.typed::<Service>());
-    let slices: Vec<&EndpointSlice> = slices.iter().map(|(_, slice)| &**slice).collect();
-    let mut result = check_endpoints(reference, service.as_deref(), &slices).and(tls_result);
+
+    let service = inputs.service.as_ref().and_then(|object| object.typed::<Service>());
+    let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
+    let endpoints = check_endpoints(reference, service.as_deref(), &slices);
+    let has_endpoints = endpoints.is_ok();
+    let mut result = endpoints.and(tls_result);
     if result.is_ok() {
         result = probe(egress, &mut delegate).await;
     }
+
     delegate.is_available = result.is_ok();
-    Availability { at: Instant::now(), fingerprint, delegate: Arc::new(delegate), result }
+    let interval = if result.is_ok() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
+    let expires = has_endpoints.then(|| Instant::now() + interval);
+    Availability { inputs, expires, delegate: Arc::new(delegate), result }
 }
 
 /// Checks that the server serves its group version. If it responds at all, its documents are fetched too.
@@ -277,4 +360,34 @@ fn tls_config(
         config.map(Arc::new)
     });
     config.map_err(|error: process::tls::TlsError| process::error_chain(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_check_reads_only_the_slices_of_its_service() {
+        let slice = |namespace: &str, service: &str| {
+            let labels = json!({"kubernetes.io/service-name": service});
+            json!({"metadata": {"namespace": namespace, "name": format!("{service}-1"), "labels": labels}})
+        };
+        let unlabelled = json!({"metadata": {"namespace": "a", "name": "manual"}});
+        let slices = [slice("a", "api"), slice("a", "web"), slice("b", "api"), unlabelled];
+        let sources = Sources {
+            api_services: Cache::with_objects("apiregistration.k8s.io", "apiservices", &[]).into(),
+            services: Cache::with_objects("", "services", &[]).into(),
+            slices: Cache::with_objects("discovery.k8s.io", "endpointslices", &slices).into(),
+            slices_by_service: Index::new(service_of),
+        };
+        let api_service = json!({"metadata": {}, "spec": {"service": {"namespace": "a", "name": "api"}}});
+
+        let inputs = sources.inputs(&Arc::new(serde_json::from_value(api_service).unwrap())).unwrap();
+        assert_eq!(
+            Vec::from_iter(inputs.slices.iter().map(|slice| slice.key())),
+            [Box::<str>::from("a/api-1")]
+        );
+    }
 }
