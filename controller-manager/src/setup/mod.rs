@@ -1,5 +1,6 @@
 //! Where controllers register, and the startup order. Upstream: `ControllerContext`.
 
+mod rejections;
 mod required_apis;
 mod workers;
 

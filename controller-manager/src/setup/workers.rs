@@ -10,8 +10,11 @@ use client::{Client, Error, EventType, Key, Next, Object, WorkQueue};
 use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, Either};
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
+use parking_lot::Mutex;
+use tracing::warn;
 
 use super::Setup;
+use super::rejections::Rejections;
 use crate::caches::{Caches, Shared, subject};
 use crate::steps::SyncError;
 
@@ -90,12 +93,20 @@ impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K
             }
         });
         let (caches, recorder) = (setup.caches.clone(), setup.failure_recorder.clone());
-        let shared =
-            Arc::new((caches, recorder, setup.shared_client.clone(), subject, reconcile, queue.clone()));
+        let rejections = Mutex::new(Rejections::new());
+        let shared = Arc::new((
+            caches,
+            recorder,
+            setup.shared_client.clone(),
+            subject,
+            reconcile,
+            queue.clone(),
+            rejections,
+        ));
         let gated = move |key: K| {
             let shared = shared.clone();
             async move {
-                let (caches, recorder, client, subject, reconcile, queue) = &*shared;
+                let (caches, recorder, client, subject, reconcile, queue, rejections) = &*shared;
                 if skips_undecodable
                     && let Some(object) = subject(caches, &key).filter(|it| caches.is_unreadable(it))
                 {
@@ -103,17 +114,36 @@ impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K
                     recorder.event(object, EventType::Warning, "Undecodable", message);
                     return Ok(Next::After(UNDECODABLE_RETRY_DELAY));
                 }
-                match namespace_of {
-                    Some(of) if holds_templates(caches, client, of(&key)).await? != wants_templates => {
-                        Ok(Next::Wait)
-                    }
-                    _ => reconcile(key.clone()).await.map_err(|SyncError { error, next }| {
-                        if let Next::After(delay) = next {
-                            queue.add_after(key, delay);
-                        }
-                        error
-                    }),
+
+                let namespace = namespace_of.map(|of| of(&key));
+                if let Some(namespace) = namespace
+                    && holds_templates(caches, client, namespace).await? != wants_templates
+                {
+                    return Ok(Next::Wait);
                 }
+
+                let result = reconcile(key.clone()).await.map_err(|SyncError { error, next }| {
+                    if let Next::After(delay) = next {
+                        queue.add_after(key.clone(), delay);
+                    }
+                    error
+                });
+
+                let Some(namespace) = namespace else { return result };
+                match &result {
+                    Ok(_) => {
+                        let woken = rejections.lock().remove(namespace, &key, &mut rand::rng());
+                        woken.into_iter().for_each(|other| queue.add(other));
+                    }
+                    Err(error) if error.code() == Some(403) => {
+                        if let Some(delay) = rejections.lock().insert(namespace, &key, &mut rand::rng()) {
+                            warn!(name, %key, %error, ?delay, "many reconciles in this namespace are forbidden; retrying");
+                            return Ok(Next::After(delay));
+                        }
+                    }
+                    Err(_) => {}
+                }
+                result
             }
         };
         let drain = setup.drain.clone();

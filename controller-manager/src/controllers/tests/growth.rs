@@ -115,3 +115,15 @@ async fn an_aggregated_role_follows_the_roles_that_enter_and_leave_its_selector(
         assert_eq!(server.object("clusterroles", "edit")["rules"], expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_full_of_forbidden_jobs_is_retried_at_a_bounded_rate() {
+    let job = workload("Job", json!({}));
+    let jobs = Vec::from_iter((0..1_000).map(|at| object("Job", &format!("j{at}"), job.clone())));
+    let server = LiveServer::start(&["job"], &[], &jobs).await;
+    server.run(120).await;
+
+    // The work queue's back-off alone would make 2,000 attempts.
+    let attempts = server.run(120).await.matches("WRITE pods").count();
+    assert!((300..1_000).contains(&attempts), "{attempts}");
+}

@@ -1,4 +1,5 @@
 //! An API server that applies writes and delivers them to watches, and logs the requests that it gets.
+//! It forbids the creation of pods, as an exhausted quota does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ impl State {
     fn write(&mut self, target: &Target, write: Write) -> Result<Raw, Error> {
         self.requests.push(format!("WRITE {}/{}", target.resource, target.name));
         match write {
+            Write::Create(_) if target.resource == "pods" => Err(failure(403, "Forbidden", target)),
             Write::Create(body) => Ok(body),
             Write::Update(body) => {
                 let object: Value = serde_json::from_slice(&body).unwrap();
