@@ -32,7 +32,7 @@ pub(super) fn load(file: Option<&Path>) -> Result<Vec<Value>> {
 /// servers are at rest.
 pub(super) async fn install(peer: &Peer, crds: &[Value]) -> Result<f64> {
     let servers = Servers::start(peer, &std::env::temp_dir()).await?;
-    let client = servers.client()?;
+    let client = servers.rest_client()?;
     let target = Target::of::<CustomResourceDefinition>();
     let cpu_seconds = || servers.cpu_seconds();
     rest(cpu_seconds).await?;

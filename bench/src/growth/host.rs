@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use client::Client;
 use client::discovery::Discovery;
 use client::kubeconfig::Kubeconfig;
+use client::{Client, Config, Protocol};
 use tokio::time::sleep;
 
 use super::cases::Template;
@@ -45,7 +45,8 @@ impl Host {
         let kubeconfig = directory.path().join("kubeconfig");
         lab.start_cluster(0, &kubeconfig)?;
 
-        let client = Client::new(&Kubeconfig::read(&kubeconfig)?.config(None)?)?;
+        let config = Kubeconfig::read(&kubeconfig)?.config(None)?;
+        let client = Client::new(&Config { protocol: Protocol::Rest, ..config })?;
         let processes = SERVICES.into_iter().map(|service| Ok((service, lab.pid("cp1", service)?)));
         let host = Self { client, processes: processes.collect::<Result<_>>()? };
         host.rest().await?;

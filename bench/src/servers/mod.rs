@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use client::Client;
+use client::{Client, Config, Protocol};
 use rustls::ClientConfig;
 use tokio::time::sleep;
 
@@ -75,6 +75,11 @@ impl Servers {
     /// A client of the administrator, with a connection of its own.
     pub(crate) fn client(&self) -> Result<Client> {
         Ok(Client::new(&self.environment.admin(self.port))?)
+    }
+
+    /// A client of the administrator that uses REST, as kubectl does, and so also works with kube-apiserver.
+    pub(crate) fn rest_client(&self) -> Result<Client> {
+        Ok(Client::new(&Config { protocol: Protocol::Rest, ..self.environment.admin(self.port) })?)
     }
 
     /// A kubeconfig of the administrator.
