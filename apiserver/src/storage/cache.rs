@@ -128,11 +128,6 @@ impl Cache {
         self.next_event.subscribe()
     }
 
-    /// The number of the next event: grows with every change.
-    pub(crate) fn version(&self) -> u64 {
-        *self.next_event.borrow()
-    }
-
     /// Up to `limit` objects that may be selected, after the key `after`, as they are now or were at revision `at`. `None` if
     /// the cache does not have that revision. `known` is the revision the cache is sure to have reached.
     pub(crate) fn page(

@@ -247,8 +247,9 @@ mod tests {
     async fn the_keys_of_one_revision_appear_together() {
         let cache = pods();
         let mut watcher = Watcher::from_revision(cache.clone(), selection("", ""), 1).unwrap();
-        let (before, records) = (cache.version(), ["a/x", "a/y"].map(|key| record(key, 2, Some("n1"))));
-        cache.change_all(records.into_iter().inspect(|_| assert_eq!(cache.version(), before)));
+        let (before, records) =
+            (*cache.subscribe().borrow(), ["a/x", "a/y"].map(|key| record(key, 2, Some("n1"))));
+        cache.change_all(records.into_iter().inspect(|_| assert_eq!(*cache.subscribe().borrow(), before)));
         assert_eq!(seen(&mut watcher).await.unwrap(), [2, 2]);
     }
 
