@@ -24,7 +24,7 @@ use super::route::Route;
 use super::snippet::Rewriter;
 use super::upload::Upload;
 use super::{balance, forwarded, headers, mirror, response_policy};
-use crate::table::{AuthResponse, Policy, Protocol};
+use crate::table::{AuthResponse, Listener, Policy, Protocol};
 
 /// Host, and the forwarding headers.
 const ADDED_HEADERS: usize = 7;
@@ -85,15 +85,15 @@ async fn proxy(
     let host = authority.as_ref().map(headers::host_name).transpose()?.unwrap_or_default();
     // Before matching, so that rules see the headers that the backend will see.
     let upgrade = headers::clean_request(request)?;
-    let claims = forwarded::Claims::of(&request.headers);
+    let listener = client.listener.load();
+    let claims = listener.routes.has_nginx_defaults.then(|| forwarded::Claims::of(&request.headers));
     let address = client.origin.set_forwarding_headers(
         &mut request.headers,
         authority.as_ref(),
         &options.trusted_proxies,
     );
     let origin = &client.origin;
-    let forwarder =
-        client.listener.load().routes.published_ports.find(authority.as_ref(), origin.scheme, origin.port);
+    let forwarder = listener.routes.published_ports.find(authority.as_ref(), origin.scheme, origin.port);
     if let Some(forwarder) = &forwarder {
         forwarder.set_forwarded_port(&mut request.headers);
     }
@@ -102,8 +102,10 @@ async fn proxy(
     }
     // Before a snippet can remove `Via`.
     let hops = forwarded::hops(&request.headers);
-    let route = exchange.route.insert(find_route(client, &host, request)?);
-    if route.has_nginx_defaults() {
+    let route = exchange.route.insert(find_route(client, &listener, &host, request)?);
+    // A long request must not keep its table alive.
+    drop(listener);
+    if let Some(claims) = claims.filter(|_| route.has_nginx_defaults()) {
         origin.set_nginx_headers(&mut request.headers, claims);
     }
     let publish = |mut response: Response<Content>| {
@@ -261,8 +263,12 @@ async fn forward(
     Ok((response.map(|incoming| Content::Backend(incoming, deadline, gzip)), lease))
 }
 
-fn find_route(client: &Client, host: &str, request: &mut Parts) -> Result<Route, Failure> {
-    let listener = client.listener.load();
+fn find_route(
+    client: &Client,
+    listener: &Listener,
+    host: &str,
+    request: &mut Parts,
+) -> Result<Route, Failure> {
     if client.server_name.as_ref().is_some_and(|name| listener.routes.is_misdirected(name, host)) {
         return Err(Failure::Misdirected);
     }
