@@ -10,12 +10,10 @@ use tracing::debug;
 
 use super::cluster::Cluster;
 use super::fetch::Fetchers;
-use super::objects::copies;
 use super::options::Role;
-use super::plan::{self, Ports, Report};
+use super::plan::{Changes, Plan, Ports};
 use super::state::State;
 use super::{Controller, RETRY_INTERVAL, publish};
-use crate::table::Table;
 
 /// How long the first table waits for its referents and for the node's pods.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,14 +29,14 @@ pub(super) struct Builder {
     /// Until then the first table is not served while a referent is unread.
     startup_deadline: Option<Instant>,
     copies: AwaitedCopies,
-    /// The table of `--role=controller`, which is not served. It keeps the build cache's entries alive.
-    unserved: Table,
+    /// Since the last table that was served.
+    changes: Changes,
 }
 
 impl Builder {
     pub(super) fn new(controller: Controller, ports: Ports) -> Self {
-        let (fetchers, startup_deadline, copies, unserved) = Default::default();
-        Self { controller, ports, fetchers, startup_deadline, copies, unserved }
+        let (fetchers, startup_deadline, copies, changes) = Default::default();
+        Self { controller, ports, fetchers, startup_deadline, copies, changes }
     }
 
     /// Builds a table after each change. `synced` passes with the first.
@@ -71,8 +69,8 @@ impl Builder {
     /// Writes the copies once without the Lease, whose holder may still have `--role=all` and make none.
     async fn copy_secrets(&self) {
         let writes = match &*self.controller.shared.state.lock() {
-            State { cluster, report: Some(report), .. } if cluster.role == Role::Controller => {
-                publish::copies::updates(cluster, report)
+            State { cluster, plan, is_served: true, .. } if cluster.role == Role::Controller => {
+                publish::copies::updates(cluster, &plan.report)
             }
             _ => return,
         };
@@ -82,35 +80,41 @@ impl Builder {
     fn try_build(&mut self) -> bool {
         let Controller { shared, client, server, drain, occupancy } = &self.controller;
         let (started, mut state) = (Instant::now(), shared.state.lock());
-        let served = state.report.take();
+        state.is_served = false;
         if !shared.watch(&mut state, client, drain) {
             return false;
         }
-        let State { cluster, cache, report, .. } = &mut *state;
-        let (table, new) = plan::build(cluster, &self.ports, shared.is_exclusive, cache);
-        let fetched = new.referents.keys().filter(|referent| cluster.is_fetched(referent)).cloned().collect();
-        self.fetchers.reconcile(&fetched, shared, client, drain);
-        cluster.referenced.retain(|referent, _| fetched.contains(referent));
+
+        let State { cluster, cache, plan, .. } = &mut *state;
+        plan.update(cluster, &self.ports, shared.is_exclusive, cache, &mut self.changes);
+        self.fetchers.reconcile(&self.changes.referents, &mut state, shared, client, drain);
+
         let may_wait = started < *self.startup_deadline.get_or_insert(started + FIRST_FETCH_TIMEOUT);
-        let awaits_referents = may_wait && cluster.referenced.len() < fetched.len();
+        let awaits_referents = may_wait && self.fetchers.are_pending(&state);
+        let State { cluster, plan, is_served, unpublished, .. } = &mut *state;
         let awaits_pods = may_wait
             && cluster.role != Role::Controller
-            && !new.ports.is_empty()
+            && !plan.report.ports.is_empty()
             && occupancy.lock().is_unknown(cluster);
-        if awaits_referents || awaits_pods || self.copies.are_due(cluster, &new, started) {
-            *report = served;
+        if awaits_referents || awaits_pods || self.copies.are_due(cluster, plan, &self.changes, started) {
             return false;
         }
-        match cluster.role {
-            Role::Controller => self.unserved = table,
-            Role::All | Role::Proxy => {
-                self.controller.yield_ports(cluster);
-                server.replace(table);
+
+        let changes = std::mem::take(&mut self.changes);
+        if cluster.role != Role::Controller {
+            self.controller.yield_ports(cluster);
+            match changes.is_whole {
+                true => server.replace(plan.table.clone()),
+                false => server.update(plan.table.clone(), &changes.removed),
             }
         }
-        server.report_certificates(&new.expiries);
-        debug!(ports = ?new.ports, took = ?started.elapsed(), "replaced the routing table");
-        *report = Some(new);
+        unpublished.add_changes(cluster.role, &changes);
+        for Key { namespace, name } in changes.secrets {
+            let secret = [namespace, name];
+            server.report_certificate(&secret, plan.report.expiries.get(&secret).copied());
+        }
+        debug!(ports = ?plan.report.ports, is_whole = changes.is_whole, took = ?started.elapsed(), "replaced the routing table");
+        *is_served = true;
         true
     }
 }
@@ -124,22 +128,33 @@ pub(super) struct AwaitedCopies {
 }
 
 impl AwaitedCopies {
-    /// Whether the table of `report` should wait. If not, it counts as served.
-    pub(super) fn are_due(&mut self, cluster: &Cluster, report: &Report, now: Instant) -> bool {
+    /// Whether the plan's table should wait. If not, it counts as served.
+    pub(super) fn are_due(
+        &mut self,
+        cluster: &Cluster,
+        plan: &Plan,
+        changes: &Changes,
+        now: Instant,
+    ) -> bool {
         if cluster.role != Role::Proxy {
             return false;
         }
-        let certificates = report.certificates.iter().map(copies::of_certificate);
-        let named: HashSet<_> =
-            certificates.chain(report.referents.keys().filter_map(copies::of_referent)).collect();
+
+        let (named, unnamed): (Vec<_>, Vec<_>) = changes.copies().partition(|key| plan.names_copy(key));
         let is_missing = self
             .known
             .as_ref()
-            .is_some_and(|known| named.difference(known).any(|key| cluster.copy(key).is_none()));
+            .is_some_and(|known| named.iter().any(|key| !known.contains(key) && cluster.copy(key).is_none()));
         if is_missing && now < *self.deadline.get_or_insert(now + COPY_TIMEOUT) {
             return true;
         }
-        *self = Self { known: Some(named), deadline: None };
+
+        let known = self.known.get_or_insert_default();
+        known.extend(named);
+        for key in &unnamed {
+            known.remove(key);
+        }
+        self.deadline = None;
         false
     }
 }

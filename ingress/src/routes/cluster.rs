@@ -1,6 +1,6 @@
 //! The cached cluster: one store for each kind that is watched.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use client::projection::PartialMetadata;
 use client::{Key, ReflectorEvent, Target};
@@ -13,8 +13,9 @@ use super::objects::crd::Crd;
 use super::objects::gateway::{self, GROUP, Gateway, Grant, ListenerSet, Route, Status, TlsPolicy};
 use super::objects::ingress::{self, Ingress, IngressStatus};
 use super::objects::referenced::{Content, Data, Referent};
-use super::objects::{Spec, Store, Text};
+use super::objects::{Object, Spec, Store, Text, changed_key};
 use super::options::Role;
+use super::plan::ObjectId;
 use super::publish::exposure::NAME;
 
 /// A kind that is watched.
@@ -136,13 +137,22 @@ pub(crate) struct Cluster {
     crds: [Store<Crd>; GatewayApiKind::ALL.len()],
     /// The Service and the name of each slice.
     slice_index: BTreeSet<(Key, Text)>,
+    /// The workloads' Services that have external IPs or a load balancer's addresses.
+    exposed: BTreeSet<Key>,
 }
 
 /// What a change invalidates, apart from the published status.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Invalidated {
     Nothing,
+    /// Any part of the table.
     Table,
+    /// The parts of the table that depend on this object.
+    Object(Key),
+    /// The owners of these hosts.
+    Hosts(Vec<Text>),
+    /// Which replicas are available.
+    Replicas,
     /// The endpoints of these Services.
     Endpoints(Vec<Key>),
 }
@@ -151,6 +161,7 @@ impl Cluster {
     pub(crate) fn apply(&mut self, kind: Kind, event: &ReflectorEvent) -> Invalidated {
         let is_changed = match kind {
             Kind::EndpointSlice => return self.apply_slices(event),
+            Kind::HostRecord => return self.apply_host_records(event),
             Kind::IngressClass => self.ingress_classes.apply(event),
             Kind::Ingress => self.ingresses.apply_comparing(event, |old, new| {
                 // An Ingress without an IngressClass has a warning until some controller gives it an address.
@@ -164,13 +175,15 @@ impl Cluster {
                 !has_class && old.status.addresses.is_empty() != new.addresses.is_empty()
             }),
             Kind::Service => {
-                self.services.apply_comparing(event, |old, new| old.status.gateway() != new.gateway())
+                let is_changed =
+                    self.services.apply_comparing(event, |old, new| old.status.gateway() != new.gateway());
+                self.index_exposed(event);
+                is_changed
             }
             Kind::Secret => self.secrets.apply(event),
             Kind::SecretCopy => self.copies.apply(event),
-            Kind::Node => self.nodes.apply(event) && matches!(event, ReflectorEvent::Replaced(..)),
+            Kind::Node => self.nodes.apply(event),
             Kind::Namespace => self.namespaces.apply(event),
-            Kind::HostRecord => self.host_records.get_or_insert_default().apply(event),
             Kind::GatewayApi(GatewayApiKind::GatewayClass) => self.gateway_classes.apply(event),
             Kind::GatewayApi(GatewayApiKind::Gateway) => self.gateways.apply(event),
             Kind::GatewayApi(GatewayApiKind::HttpRoute) => self.http_routes.apply(event),
@@ -187,7 +200,17 @@ impl Cluster {
             Kind::Challenges => self.challenges.apply(event),
             Kind::Crd(api_kind) => self.crds[api_kind as usize].apply(event),
         };
-        if is_changed { Invalidated::Table } else { Invalidated::Nothing }
+        if !is_changed {
+            return Invalidated::Nothing;
+        }
+
+        match changed_key(event) {
+            None => Invalidated::Table,
+            Some(_) if kind == Kind::Node => Invalidated::Replicas,
+            // These Services record the Gateways' target ports.
+            Some(key) if kind == Kind::Service && key.namespace == NAME => Invalidated::Table,
+            Some(key) => Invalidated::Object(key),
+        }
     }
 
     /// The collection of `kind`; `None` while its CRD is not established.
@@ -272,11 +295,80 @@ impl Cluster {
         ]
     }
 
+    pub(crate) fn route(&self, kind: GatewayApiKind, key: &Key) -> Option<&Object<Spec<Route>, Status>> {
+        self.routes().into_iter().find(|(of, _)| *of == kind)?.1.get(key)
+    }
+
+    /// The Ingresses, Gateways, ListenerSets, routes and policies of one namespace, or of all.
+    pub(crate) fn routing_objects<'a>(
+        &'a self,
+        namespace: Option<&'a str>,
+    ) -> impl Iterator<Item = ObjectId> {
+        fn ids<'a, B, S>(
+            store: &'a Store<B, S>,
+            kind: Option<GatewayApiKind>,
+            namespace: Option<&'a str>,
+        ) -> impl Iterator<Item = ObjectId> {
+            let all = namespace.is_none().then(|| store.iter()).into_iter().flatten();
+            let local = namespace.into_iter().flat_map(|namespace| store.in_namespace(namespace));
+            all.chain(local).map(move |(key, _)| (key.clone(), kind))
+        }
+
+        let policies = self.tls_policies.iter();
+        ids(&self.ingresses, None, namespace)
+            .chain(ids(&self.gateways, Some(GatewayApiKind::Gateway), namespace))
+            .chain(ids(&self.listener_sets, Some(GatewayApiKind::ListenerSet), namespace))
+            .chain(self.routes().into_iter().flat_map(move |(kind, store)| ids(store, Some(kind), namespace)))
+            .chain(
+                policies.flat_map(move |store| ids(store, Some(GatewayApiKind::BackendTlsPolicy), namespace)),
+            )
+    }
+
+    /// The workloads' Services that may have ports at a node's addresses.
+    pub(crate) fn exposed_services(&self) -> impl Iterator<Item = (&Key, &Object<Service, ServiceStatus>)> {
+        self.exposed.iter().filter_map(|key| Some((key, self.services.get(key)?)))
+    }
+
     pub(crate) fn slices_of<'a>(&'a self, service: &'a Key) -> impl Iterator<Item = &'a Slice> {
         let from = self.slice_index.range((service.clone(), Text::default())..);
         let keys =
             from.take_while(move |(of, _)| of == service).map(|(of, name)| Key::new(&*of.namespace, &**name));
         keys.filter_map(|key| self.slices.get(&key)).map(|slice| &slice.body)
+    }
+
+    fn index_exposed(&mut self, event: &ReflectorEvent) {
+        let is_exposed = |key: &Key| {
+            self.services.get(key).filter(|_| key.namespace != NAME).is_some_and(|service| {
+                service.status.has_addresses() || service.body.spec.external_ips().next().is_some()
+            })
+        };
+        match changed_key(event) {
+            Some(key) if is_exposed(&key) => _ = self.exposed.insert(key),
+            Some(key) => _ = self.exposed.remove(&key),
+            None => {
+                self.exposed =
+                    self.services.iter().map(|(key, _)| key).filter(|key| is_exposed(key)).cloned().collect();
+            }
+        }
+    }
+
+    fn apply_host_records(&mut self, event: &ReflectorEvent) -> Invalidated {
+        let records = self.host_records.get_or_insert_default();
+        let Some(key) = changed_key(event) else {
+            records.apply(event);
+            return Invalidated::Table;
+        };
+
+        let hosts = |records: &Store<HostRecord>| {
+            let record = records.get(&key).filter(|record| record.body.is_genuine(&key));
+            record.map(|record| record.body.data.hosts.clone()).unwrap_or_default()
+        };
+        let before = hosts(records);
+        records.apply(event);
+        let after = hosts(records);
+
+        let [before, after] = [&before, &after].map(|hosts| hosts.lines().collect::<HashSet<_>>());
+        Invalidated::Hosts(before.symmetric_difference(&after).map(|host| Text::from(*host)).collect())
     }
 
     fn apply_slices(&mut self, event: &ReflectorEvent) -> Invalidated {

@@ -13,7 +13,7 @@ use process::Drain;
 use tokio::time::sleep;
 
 use super::objects::referenced::{Content, NOT_FOUND, Referent, UNREADABLE};
-use super::state::Shared;
+use super::state::{Shared, State};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The most addresses of one name that are used.
@@ -23,22 +23,32 @@ const MAX_ADDRESSES: usize = 64;
 pub(super) struct Fetchers(BTreeMap<Referent, Drain>);
 
 impl Fetchers {
-    /// Starts and stops tasks to match `needed`.
+    /// Starts or stops the task of each of `referents`, as the plan needs it. What a stopped task has read is dropped.
     pub(super) fn reconcile(
         &mut self,
-        needed: &BTreeSet<Referent>,
+        referents: &BTreeSet<Referent>,
+        State { cluster, plan, .. }: &mut State,
         shared: &Arc<Shared>,
         client: &Client,
         drain: &Drain,
     ) {
-        self.0.extract_if(.., |referent, _| !needed.contains(referent)).for_each(|(_, task)| task.begin());
-        for referent in needed {
-            self.0.entry(referent.clone()).or_insert_with(|| {
-                let task = drain.child();
-                task.spawn_until_drain("fetch", poll(referent.clone(), shared.clone(), client.clone()));
-                task
-            });
+        for referent in referents {
+            if cluster.is_fetched(referent) && plan.report.referents.contains_key(referent) {
+                self.0.entry(referent.clone()).or_insert_with(|| {
+                    let task = drain.child();
+                    task.spawn_until_drain("fetch", poll(referent.clone(), shared.clone(), client.clone()));
+                    task
+                });
+            } else if let Some(task) = self.0.remove(referent) {
+                task.begin();
+                cluster.referenced.remove(referent);
+            }
         }
+    }
+
+    /// Whether some referent is not read yet.
+    pub(super) fn are_pending(&self, state: &State) -> bool {
+        state.cluster.referenced.len() < self.0.len()
     }
 }
 
@@ -46,11 +56,18 @@ async fn poll(referent: Referent, shared: Arc<Shared>, client: Client) {
     loop {
         let fetched = fetch(&referent, &client).await;
         {
-            let all = &mut shared.state.lock().cluster.referenced;
+            let State { cluster, plan, .. } = &mut *shared.state.lock();
+            // The task was stopped during the read.
+            if !plan.report.referents.contains_key(&referent) {
+                return;
+            }
+
+            let all = &mut cluster.referenced;
             let is_outage = fetched.is_err() && matches!(all.get(&referent), Some(Ok(_)));
             let new = fetched.flatten();
             if !is_outage && all.get(&referent) != Some(&new) {
                 all.insert(referent.clone(), new);
+                plan.invalidate_referent(&referent);
                 shared.stale.notify_one();
             }
         }

@@ -96,7 +96,7 @@ impl Occupancy {
         let mut all = BTreeMap::from_iter(self.held.keys().map(|port| (*port, POD)));
         if !self.has_load_balancer {
             // The node translates these before any listener sees them, so the replica would publish a dead address.
-            for (_, service) in cluster.services.iter().filter(|(key, _)| key.namespace != exposure::NAME) {
+            for (_, service) in cluster.exposed_services() {
                 all.extend(service.status.ports_at(&self.addresses).map(|port| (port, SERVICE)));
             }
         }
@@ -185,7 +185,7 @@ impl Occupancy {
         addresses.extend(
             cluster.nodes.get(&Key::new("", &*self.node)).iter().flat_map(|node| node.body.addresses()),
         );
-        for (key, service) in cluster.services.iter().filter(|(key, _)| key.namespace != exposure::NAME) {
+        for (key, service) in cluster.exposed_services() {
             service.status.ports_at(&addresses).for_each(|port| add(key, port));
             let spec = &service.body.spec;
             if spec.external_ips().any(|address| addresses.contains(&address)) {

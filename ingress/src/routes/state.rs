@@ -1,12 +1,12 @@
 //! The state that the controller's tasks share, and the reflectors that keep it current.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::projection::PartialMetadata;
-use client::{Client, ListOptions, ReflectorEvent, Target};
+use client::{Client, Key, ListOptions, ReflectorEvent, Target};
 use parking_lot::Mutex;
 use process::Drain;
 use tokio::sync::{Notify, watch};
@@ -14,12 +14,16 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, GatewayApiKind, Invalidated, Kind};
 use super::journal::Journal;
+use super::objects::changed_key;
 use super::objects::gateway::GROUP;
 use super::options::Role;
-use super::plan::{BuildCache, CONTROLLER, Classes, Report, challenges};
+use super::plan::{BuildCache, CONTROLLER, Changes, Classes, Plan, Report, Scope, challenges};
+use super::publish::exposure::NAME;
 
 /// How long a Gateway API kind or a ConfigMap may fail to be listed before the table is built without them.
 const OPTIONAL_LIST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most ConfigMaps and Secrets that are noted for a leader that never comes.
+const MAX_UNPUBLISHED: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct Shared {
@@ -37,11 +41,70 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub cluster: Cluster,
     pub cache: BuildCache,
-    /// The report of the served table; `None` before the first, and while lists are awaited.
-    pub report: Option<Report>,
+    pub plan: Plan,
+    /// Whether the plan's table is served. It is not before the first, and while lists or copies are awaited.
+    pub is_served: bool,
+    pub unpublished: Unpublished,
     /// Whether every kind had been listed when the report was made.
     pub is_complete: bool,
     watches: BTreeMap<Kind, Watch>,
+}
+
+/// What the leader has yet to compare with its desired state. By default, that is everything.
+#[derive(Default)]
+pub(super) struct Unpublished {
+    /// [`Scope::All`] also stands for all copies and records.
+    pub objects: Scope,
+    pub copies: BTreeSet<Key>,
+    pub host_records: BTreeSet<Key>,
+}
+
+impl Unpublished {
+    /// Returns what is noted, and leaves nothing.
+    pub(super) fn take(&mut self) -> Self {
+        let objects = self.objects.take();
+        Self {
+            objects,
+            copies: std::mem::take(&mut self.copies),
+            host_records: std::mem::take(&mut self.host_records),
+        }
+    }
+
+    /// Notes what a new table has changed.
+    pub(super) fn add_changes(&mut self, role: Role, changes: &Changes) {
+        if changes.is_whole {
+            *self = Self::default();
+        }
+        changes.objects.iter().for_each(|id| self.objects.insert(id.clone()));
+        if role == Role::Controller && matches!(self.objects, Scope::Only(_)) {
+            self.copies.extend(changes.copies());
+        }
+        self.bound();
+    }
+
+    /// Notes an event, which may also be of a status or a record that somebody else has written.
+    fn add_event(&mut self, kind: Kind, event: &ReflectorEvent, invalidated: &Invalidated) {
+        match (kind, changed_key(event)) {
+            (_, None) | (Kind::GatewayApi(GatewayApiKind::GatewayClass), _) => *self = Self::default(),
+            // The replicas' addresses and ports are in every status.
+            (Kind::Node, _) if *invalidated == Invalidated::Replicas => *self = Self::default(),
+            (Kind::Service | Kind::EndpointSlice, Some(key)) if key.namespace == NAME => {
+                *self = Self::default()
+            }
+            (Kind::Ingress, Some(key)) => self.objects.insert((key, None)),
+            (Kind::GatewayApi(kind), Some(key)) => self.objects.insert((key, Some(kind))),
+            (Kind::SecretCopy, Some(key)) => _ = self.copies.insert(key),
+            (Kind::HostRecord, Some(key)) => _ = self.host_records.insert(key),
+            _ => {}
+        }
+        self.bound();
+    }
+
+    fn bound(&mut self) {
+        if self.copies.len() + self.host_records.len() > MAX_UNPUBLISHED {
+            *self = Self::default();
+        }
+    }
 }
 
 struct Watch {
@@ -55,6 +118,11 @@ struct Watch {
 }
 
 impl State {
+    /// The report of the served table.
+    pub(super) fn report(&self) -> Option<&Report> {
+        self.is_served.then_some(&self.plan.report)
+    }
+
     /// Fills the kinds that are not listed yet from their journals. Returns whether there was any.
     pub(super) fn restore(&mut self) -> bool {
         let mut restored = Vec::new();
@@ -75,8 +143,9 @@ impl State {
     }
 
     /// Applies an event of a watch or a journal to the cluster, and to what is derived from it between two builds.
-    fn apply(&mut self, kind: Kind, event: &ReflectorEvent) -> Invalidated {
-        let Self { cluster, cache, watches, report, .. } = self;
+    /// Returns whether it calls for a build, and what it has invalidated.
+    pub(super) fn apply(&mut self, kind: Kind, event: &ReflectorEvent) -> (bool, Invalidated) {
+        let Self { cluster, cache, watches, plan, is_served, unpublished, .. } = self;
         let choice = (kind == Kind::NodeList).then(|| cluster.node_choice().cloned());
         let invalidated = cluster.apply(kind, event);
 
@@ -85,7 +154,7 @@ impl State {
         {
             // Nothing is published until the Nodes are listed again.
             nodes.drain.begin();
-            *report = None;
+            *is_served = false;
         }
 
         match &invalidated {
@@ -93,9 +162,12 @@ impl State {
             Invalidated::Endpoints(services) => {
                 services.iter().for_each(|service| cache.upstreams.refresh(cluster, service));
             }
-            Invalidated::Table | Invalidated::Nothing => {}
+            Invalidated::Object(service) if kind == Kind::Service => cache.upstreams.forget_ports(service),
+            _ => {}
         }
-        invalidated
+
+        unpublished.add_event(kind, event, &invalidated);
+        (plan.invalidate(cluster, kind, &invalidated), invalidated)
     }
 
     /// Whether some objects are from before the restart.
@@ -162,14 +234,14 @@ impl Shared {
             .iter_mut()
             .for_each(|journal| journal.record(if kind == Kind::Node { &empty } else { event }));
 
-        match guard.apply(kind, event) {
-            Invalidated::Nothing => {}
-            Invalidated::Table => self.stale.notify_one(),
-            Invalidated::Endpoints(services) => {
-                if services.iter().all(|service| service.namespace != super::publish::exposure::NAME) {
-                    return;
-                }
-            }
+        let (is_stale, invalidated) = guard.apply(kind, event);
+        if is_stale {
+            self.stale.notify_one();
+        }
+        if let Invalidated::Endpoints(services) = invalidated
+            && services.iter().all(|service| service.namespace != NAME)
+        {
+            return;
         }
         self.changed.send_replace(());
     }
@@ -207,7 +279,7 @@ fn is_about_other_node(event: &ReflectorEvent, cluster: &Cluster) -> bool {
     PartialMetadata::parse(&change.object).is_some_and(|node| cluster.excludes(&node.key.name))
 }
 
-fn list_options(cluster: &Cluster, kind: Kind) -> ListOptions {
+pub(super) fn list_options(cluster: &Cluster, kind: Kind) -> ListOptions {
     let (labels, fields) = match kind {
         Kind::Secret => ("", "type=kubernetes.io/tls".to_owned()),
         Kind::SecretCopy => (super::objects::copies::LABEL, String::new()),

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::StatusCode;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use prometheus::core::Collector;
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
@@ -30,8 +30,6 @@ pub(super) struct Metrics {
     pub(super) listening: IntGaugeVec,
     pub(super) dropped_lines: IntCounter,
     expiries: IntGaugeVec,
-    /// The labels of the series of `expiries`.
-    secrets: Mutex<HashSet<[String; 2]>>,
     duration: Histogram,
     requests: IntCounterVec,
     by_source: RwLock<HashMap<Arc<Source>, ByClass>>,
@@ -71,7 +69,6 @@ impl Metrics {
             duration: add(registry, Histogram::with_opts(duration))?,
             requests: counters("requests_total", "Requests by routing object and status class.", &by_object)?,
             expiries: add(registry, IntGaugeVec::new(expiry, &["namespace", "secret"]))?,
-            secrets: Mutex::default(),
             by_source: RwLock::default(),
             other: ByClass::default(),
             unrouted: ByClass::default(),
@@ -101,13 +98,12 @@ impl Metrics {
         count(&self.other, ["other", "", ""]);
     }
 
-    /// Replaces the certificates' series, each given by its Secret's namespace and name.
-    pub(super) fn set_expiries(&self, expiries: &[([String; 2], i64)]) {
-        let current = expiries.iter().map(|(labels, _)| labels.clone()).collect();
-        let mut known = self.secrets.lock();
-        known.difference(&current).for_each(|labels| _ = self.expiries.remove_label_values(labels));
-        expiries.iter().for_each(|(labels, time)| self.expiries.with_label_values(labels).set(*time));
-        *known = current;
+    /// Sets or removes the series of a certificate, given its Secret's namespace and name.
+    pub(super) fn set_expiry(&self, labels: &[String; 2], expiry: Option<i64>) {
+        match expiry {
+            Some(time) => self.expiries.with_label_values(labels).set(time),
+            None => _ = self.expiries.remove_label_values(labels),
+        }
     }
 
     /// Removes the series of objects that are not in `table`.
@@ -117,10 +113,14 @@ impl Metrics {
         while let (false, Some(rule)) = (removed.is_empty(), rules.next()) {
             removed.remove(&rule.source);
         }
+        self.remove(&removed);
+    }
+
+    /// Removes the series of these objects.
+    pub(super) fn remove(&self, removed: &HashSet<Arc<Source>>) {
         let mut known = self.by_source.write();
-        for source in removed {
-            known.remove(&source);
-            let [kind, namespace, name] = labels(&source);
+        for source in removed.iter().filter(|source| known.remove(*source).is_some()) {
+            let [kind, namespace, name] = labels(source);
             for class in CLASSES {
                 // Fails for a class that was never counted.
                 let _ = self.requests.remove_label_values(&[kind, namespace, name, class]);
@@ -141,8 +141,11 @@ mod tests {
     fn a_certificates_series_follows_its_secret() {
         let metrics = Metrics::register(&Registry::new()).unwrap();
         let labels = |name| ["app", name].map(str::to_owned);
-        metrics.set_expiries(&[(labels("renewed"), 1), (labels("removed"), 1)]);
-        metrics.set_expiries(&[(labels("renewed"), 2)]);
+        for (name, expiry) in
+            [("renewed", Some(1)), ("removed", Some(1)), ("renewed", Some(2)), ("removed", None)]
+        {
+            metrics.set_expiry(&labels(name), expiry);
+        }
         assert_eq!(metrics.expiries.with_label_values(&labels("renewed")).get(), 2);
         assert_eq!(metrics.expiries.collect()[0].get_metric().len(), 1);
     }

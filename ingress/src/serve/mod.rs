@@ -41,7 +41,7 @@ mod tunnel;
 mod upload;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ use self::metrics::Metrics;
 pub use self::options::{Features, Options};
 use self::outcomes::Outcomes;
 use self::workers::{Shared, Workers};
-use crate::table::{Listener, Table};
+use crate::table::{Listener, Source, Table};
 
 /// The interval between attempts to bind a port.
 const BIND_RETRY: Duration = Duration::from_secs(1);
@@ -153,9 +153,20 @@ impl Server {
         }
     }
 
-    /// Publishes when the certificates of these Secrets expire, in Unix seconds.
-    pub(crate) fn report_certificates(&self, expiries: &[([String; 2], i64)]) {
-        self.0.shared.metrics.set_expiries(expiries);
+    /// Like [`Server::replace`], for a caller that knows which objects have left the table.
+    pub(crate) fn update(&self, table: Table, removed: &HashSet<Arc<Source>>) {
+        let mut state = self.0.state.lock();
+        if !state.is_draining {
+            self.0.shared.metrics.remove(removed);
+            self.0.shared.outcomes.remove(removed);
+            state.table = table;
+            self.0.reconcile(&mut state);
+        }
+    }
+
+    /// Publishes when the certificate in a Secret expires, in Unix seconds; `None` if it is not served.
+    pub(crate) fn report_certificate(&self, secret: &[String; 2], expiry: Option<i64>) {
+        self.0.shared.metrics.set_expiry(secret, expiry);
     }
 
     pub(crate) fn outcomes(&self) -> &Outcomes {

@@ -129,19 +129,23 @@ impl Outcomes {
 
     /// Forgets the routes that are not in `table`.
     pub(super) fn retain(&self, table: &Table) {
-        // A host may now be another namespace's, which must not see the paths of earlier visitors.
-        if !std::mem::take(&mut *self.unrouted.lock()).is_empty() {
-            self.changed.notify_one();
-        }
-
         let mut removed: HashSet<Arc<Source>> = self.routes.read().keys().cloned().collect();
         let mut rules = table.listeners.values().flat_map(|listener| listener.routes.rules());
         while let (false, Some(rule)) = (removed.is_empty(), rules.next()) {
             removed.remove(&rule.source);
         }
+        self.remove(&removed);
+    }
 
-        if !removed.is_empty() {
-            self.routes.write().retain(|source, _| !removed.contains(source));
+    /// Forgets the routes that have left the table. Call it for each new table.
+    pub(super) fn remove(&self, removed: &HashSet<Arc<Source>>) {
+        // A host may now be another namespace's, which must not see the paths of earlier visitors.
+        let mut is_changed = !std::mem::take(&mut *self.unrouted.lock()).is_empty();
+
+        for source in removed {
+            is_changed |= self.routes.write().remove(source).is_some();
+        }
+        if is_changed {
             self.changed.notify_one();
         }
     }

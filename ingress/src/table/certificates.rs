@@ -67,7 +67,7 @@ impl Certificate {
 }
 
 /// The certificates of one port. A handshake for a name that has none fails.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Certificates {
     hosts: Hosts<Vec<Offer>>,
     owners: Arc<HostOwners>,
@@ -83,7 +83,7 @@ pub struct Certificates {
 }
 
 /// A certificate that an Ingress or a Gateway has for a host.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Offer {
     certificate: Certificate,
     users: Users,
@@ -130,6 +130,15 @@ impl Certificates {
 
     pub(crate) fn set_owners(&mut self, owners: Arc<HostOwners>) {
         self.owners = owners;
+    }
+
+    /// See [`Table::spliced`](super::Table::spliced).
+    pub(super) fn spliced(&self, base: &Self, names: &[&str]) -> Self {
+        let mut certificates = self.clone();
+        certificates.hosts.splice(&base.hosts, names);
+        certificates.sites.splice(&base.sites, names);
+        certificates.owners = Arc::new(self.owners.spliced(&base.owners, names));
+        certificates
     }
 
     /// Whether every handshake would fail.

@@ -1,6 +1,7 @@
 //! Host names with wildcards, and a map that finds their values from the most specific to the least.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// The names that a route or certificate is for, in lower case and without a port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -62,9 +63,11 @@ impl Host {
 
 /// The longest DNS name. A request's host may be longer, and its suffixes beyond this are not hashed.
 const MAX_NAME: usize = 253;
+/// A table shares with its predecessor each shard of exact names in which nothing has changed.
+const SHARDS: usize = 128;
 
 /// The namespace that each claimed host belongs to.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct HostOwners(Hosts<Box<str>>);
 
 impl HostOwners {
@@ -89,12 +92,22 @@ impl HostOwners {
     pub(crate) fn of_host(&self, host: &Host) -> Option<&str> {
         self.of_name(&host.pattern())
     }
+
+    /// See [`Hosts::splice`].
+    pub(super) fn spliced(&self, base: &Self, names: &[&str]) -> Self {
+        let mut owners = self.clone();
+        owners.0.splice(&base.0, names);
+        owners
+    }
 }
 
+type Shard<T> = HashMap<Box<str>, T>;
+
 /// Values by host. A lookup hashes once for each label of the name, however many hosts there are.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Hosts<T> {
-    exact: HashMap<Box<str>, T>,
+    /// Empty, or of the length [`SHARDS`]. No shard is an empty map.
+    exact: Vec<Option<Arc<Shard<T>>>>,
     one_label: HashMap<Box<str>, T>,
     suffix: HashMap<Box<str>, T>,
     any: Option<T>,
@@ -102,14 +115,14 @@ pub(super) struct Hosts<T> {
 
 impl<T> Default for Hosts<T> {
     fn default() -> Self {
-        Self { exact: HashMap::new(), one_label: HashMap::new(), suffix: HashMap::new(), any: None }
+        Self { exact: Vec::new(), one_label: HashMap::new(), suffix: HashMap::new(), any: None }
     }
 }
 
-impl<T: Default> Hosts<T> {
+impl<T: Clone + Default> Hosts<T> {
     pub(super) fn entry(&mut self, host: &Host) -> &mut T {
         let (map, name) = match host {
-            Host::Exact(name) => (&mut self.exact, name),
+            Host::Exact(name) => (self.shard_mut(name), name),
             Host::OneLabel(name) => (&mut self.one_label, name),
             Host::Suffix(name) => (&mut self.suffix, name),
             Host::Any => return self.any.get_or_insert_default(),
@@ -117,8 +130,24 @@ impl<T: Default> Hosts<T> {
         map.entry(name.as_str().into()).or_default()
     }
 
+    /// Takes all exact hosts but `names` from `base`.
+    pub(super) fn splice(&mut self, base: &Self, names: &[&str]) {
+        let own = Self { exact: std::mem::replace(&mut self.exact, base.exact.clone()), ..Self::default() };
+        for &name in names {
+            if let Some(value) = own.exact(name) {
+                self.shard_mut(name).insert(name.into(), value.clone());
+            } else if self.exact(name).is_some() {
+                self.shard_mut(name).remove(name);
+                self.exact[shard_of(name)].take_if(|shard| shard.is_empty());
+            }
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.exact.is_empty() && self.one_label.is_empty() && self.suffix.is_empty() && self.any.is_none()
+        self.exact.iter().all(Option::is_none)
+            && self.one_label.is_empty()
+            && self.suffix.is_empty()
+            && self.any.is_none()
     }
 
     /// Whether a host other than [`Host::Any`] matches `name`.
@@ -127,7 +156,8 @@ impl<T: Default> Hosts<T> {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        [&self.exact, &self.one_label, &self.suffix].into_iter().flat_map(HashMap::values).chain(&self.any)
+        let shards = self.exact.iter().flatten().map(|shard| &**shard);
+        shards.chain([&self.one_label, &self.suffix]).flat_map(HashMap::values).chain(&self.any)
     }
 
     /// The values of all hosts that match `name`, the most specific first.
@@ -142,8 +172,24 @@ impl<T: Default> Hosts<T> {
                 let one_label = if depth == 0 { self.one_label.get(parent) } else { None };
                 one_label.into_iter().chain(self.suffix.get(parent))
             });
-        self.exact.get(name).into_iter().chain(wildcards).chain(&self.any)
+        self.exact(name).into_iter().chain(wildcards).chain(&self.any)
     }
+
+    fn exact(&self, name: &str) -> Option<&T> {
+        if self.exact.is_empty() {
+            return None;
+        }
+        self.exact[shard_of(name)].as_ref()?.get(name)
+    }
+
+    fn shard_mut(&mut self, name: &str) -> &mut Shard<T> {
+        self.exact.resize(SHARDS, None);
+        Arc::make_mut(self.exact[shard_of(name)].get_or_insert_default())
+    }
+}
+
+fn shard_of(name: &str) -> usize {
+    process::fnv::hash64(name.as_bytes()) as usize % SHARDS
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod rule;
 mod template;
 mod upstream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 pub(crate) use annotations::template::Template;
@@ -55,6 +55,30 @@ pub use upstream::{Protocol, Upstream};
 pub struct Table {
     /// By port. In tests, port 0 binds any free port.
     pub listeners: BTreeMap<u16, Listener>,
+}
+
+impl Table {
+    /// This table, with all exact hosts but `names` taken from `base`. `None` if the two differ in a port or its protocol.
+    pub(crate) fn spliced(&self, base: &Self, names: &[&str]) -> Option<Self> {
+        if !self.listeners.keys().eq(base.listeners.keys()) {
+            return None;
+        }
+
+        let mut shared = HashMap::new();
+        let mut listeners = BTreeMap::new();
+        for ((port, own), base) in self.listeners.iter().zip(base.listeners.values()) {
+            let tls = match (&own.tls, &base.tls) {
+                (Some(own), Some(base)) => Some(Arc::new(own.spliced(base, names))),
+                (None, None) => None,
+                _ => return None,
+            };
+            let routes = shared
+                .entry([&own.routes, &base.routes].map(Arc::as_ptr))
+                .or_insert_with(|| Arc::new(own.routes.spliced(&base.routes, names)));
+            listeners.insert(*port, Listener { tls, routes: routes.clone() });
+        }
+        Some(Self { listeners })
+    }
 }
 
 /// What one port serves.

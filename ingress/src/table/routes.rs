@@ -22,7 +22,7 @@ use super::rule::Rule;
 /// the path (see [`Path`]), a method, the most headers, the most query parameters, the first added.
 /// A lookup hashes once for each label and path segment; only a host's regular expressions, and matches
 /// of one path, are tried one by one.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Routes {
     hosts: Hosts<Paths>,
     default: Option<Handler>,
@@ -79,7 +79,7 @@ pub(crate) struct RouteMatch<'a> {
 /// The length of a path's text, that text, and the order of insertion: ingress-nginx's order of locations.
 type Rank = (Reverse<usize>, Reverse<Arc<str>>, usize);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Paths {
     /// Exact paths, prefixes without a trailing slash, and gRPC methods.
     literal: HashMap<Arc<str>, Vec<Entry>>,
@@ -98,7 +98,7 @@ struct Paths {
     demands: Vec<Demand>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     kind: Kind,
     conditions: Option<Arc<Conditions>>,
@@ -196,6 +196,19 @@ impl Routes {
 
     pub(crate) fn set_owners(&mut self, owners: Arc<HostOwners>) {
         self.owners = owners;
+    }
+
+    /// See [`Table::spliced`](super::Table::spliced).
+    pub(super) fn spliced(&self, base: &Self, names: &[&str]) -> Self {
+        let mut routes = self.clone();
+        routes.hosts.splice(&base.hosts, names);
+        routes.owners = Arc::new(self.owners.spliced(&base.owners, names));
+
+        // These only save lookups, so they may outlast their hosts.
+        routes.has_passthrough |= base.has_passthrough;
+        routes.has_isolated |= base.has_isolated;
+        routes.has_demands |= base.has_demands;
+        routes
     }
 
     /// Makes `host` a Gateway listener's hostname: its requests never reach routes of less specific hosts

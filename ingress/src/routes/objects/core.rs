@@ -151,6 +151,10 @@ impl ServiceStatus {
         self.status.load_balancer.ingress.iter().map(|entry| entry.address.clone()).collect()
     }
 
+    pub(crate) fn has_addresses(&self) -> bool {
+        !self.status.load_balancer.ingress.is_empty()
+    }
+
     /// The TCP ports that the load balancer has granted the Service at one of `addresses`.
     pub(crate) fn ports_at(&self, addresses: &[IpAddr]) -> impl Iterator<Item = u16> {
         let entries = self.status.load_balancer.ingress.iter().filter(|entry| {

@@ -65,6 +65,12 @@ pub(crate) fn derived_name(prefix: &str, source: &Key) -> String {
     format!("{prefix}-{readable}-{:024x}", digest(&source) >> 32)
 }
 
+/// The key of an event's object; `None` for a list.
+pub(crate) fn changed_key(event: &ReflectorEvent) -> Option<Key> {
+    let ReflectorEvent::Changed(change) = event else { return None };
+    PartialMetadata::parse(&change.object).map(|metadata| metadata.key)
+}
+
 /// The objects of one kind.
 pub(crate) struct Store<B, S = NoStatus>(client::Store<Box<Object<B, S>>>);
 
@@ -88,13 +94,6 @@ impl<B, S> Store<B, S> {
         name: &'a str,
     ) -> impl Iterator<Item = (&'a Key, &'a Object<B, S>)> {
         self.0.in_namespace(name).map(|(key, object)| (key, &**object))
-    }
-
-    /// The objects in the order that decides conflicts: the oldest first, then by namespace and name.
-    pub(crate) fn by_age(&self) -> Vec<(&Key, &Object<B, S>)> {
-        let mut all: Vec<_> = self.iter().collect();
-        all.sort_by(|(_, one), (_, other)| one.created.cmp(&other.created));
-        all
     }
 }
 

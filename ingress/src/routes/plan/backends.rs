@@ -8,6 +8,7 @@ use client::Key;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::BuildCache;
+use super::dependencies::Dependency;
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::Text;
 use crate::routes::objects::core::{Endpoint, Port};
@@ -81,8 +82,9 @@ type UpstreamKey = (Text, u16, Protocol, Option<u64>);
 #[derive(Default)]
 pub(crate) struct Upstreams {
     all: BTreeMap<Key, HashMap<UpstreamKey, Arc<Upstream>>>,
-    /// The port indexes for the table that is being built.
+    /// The port indexes since the last pruning.
     ports: HashMap<Key, PortIndex>,
+    pub(super) is_at_limit: bool,
 }
 
 /// The positions of a Service's TCP ports.
@@ -113,6 +115,7 @@ impl BuildCache {
         wanted: &BackendPort,
         transport: &Transport,
     ) -> Result<Arc<Upstream>, Unresolved> {
+        self.reads.push(Dependency::Service(key.clone()));
         let Some(host) = cluster
             .services
             .get(&key)
@@ -159,6 +162,7 @@ impl Upstreams {
             return Err(Unresolved::NoPort(key, name));
         };
         if index.used.len() == MAX_BACKEND_PORTS && !index.used.contains(&at) {
+            self.is_at_limit = true;
             return Err(Unresolved::TooManyPorts(key));
         }
         index.used.insert(at);
@@ -195,14 +199,20 @@ impl Upstreams {
         }
     }
 
+    /// Forgets the ports of a Service that has changed.
+    pub(crate) fn forget_ports(&mut self, service: &Key) {
+        self.ports.remove(service);
+    }
+
     /// Updates all upstreams after a relist of the slices.
     pub(crate) fn refresh_all(&self, cluster: &Cluster) {
         self.all.keys().for_each(|service| self.refresh(cluster, service));
     }
 
-    /// Drops the upstreams that no table uses. Call it before each table is built.
+    /// Drops the upstreams that no table uses. Call it before each whole build.
     pub(super) fn prune(&mut self) {
         self.ports.clear();
+        self.is_at_limit = false;
         self.all.retain(|_, ports| {
             ports.retain(|_, upstream| Arc::strong_count(upstream) > 1);
             !ports.is_empty()

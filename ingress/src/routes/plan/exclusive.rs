@@ -8,15 +8,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use client::Key;
 
+use super::BuildCache;
+use super::dependencies::{Dependency, Fact};
 use super::warnings::{Impact, Warnings};
 use crate::routes::cluster::{Cluster, GatewayApiKind};
+use crate::routes::objects::core::HostRecord;
+use crate::routes::publish::exposure::NAME;
 use crate::table::{Host, HostOwners};
 
 /// The reason of the events.
 pub(crate) const REASON: &str = "HostConflict";
 
 /// The most hosts in one namespace's record. So many of the longest names fit into a ConfigMap.
-const MAX_RECORDED_HOSTS: usize = 4000;
+pub(super) const MAX_RECORDED_HOSTS: usize = 4000;
 
 /// The hosts that each namespace holds, each as its [`Host::pattern`].
 pub(crate) type Holdings = BTreeMap<String, BTreeSet<String>>;
@@ -43,14 +47,18 @@ pub(super) fn decide(
     cluster: &Cluster,
     mut owners: HostOwners,
     mut claims: Vec<Claim<'_>>,
+    cache: &mut BuildCache,
     warnings: &mut Warnings,
 ) -> (HostOwners, Holdings) {
     claims.retain(|claim| !claim.name.is_empty());
     claims.sort_by_key(|claim| (claim.created, claim.key, claim.kind, claim.name));
     claims.dedup_by_key(|claim| (claim.key, claim.kind, claim.name));
-    let records = cluster.host_records.iter().flat_map(|store| store.iter());
-    let records =
-        records.filter(|(key, record)| record.body.is_genuine(key)).map(|(_, record)| &record.body.data);
+    let namespaces = BTreeSet::from_iter(claims.iter().map(|claim| &claim.key.namespace));
+    let records = namespaces.into_iter().filter_map(|namespace| {
+        let key = Key::new(NAME, HostRecord::name(namespace));
+        let record = &cluster.host_records.as_ref()?.get(&key)?.body;
+        record.is_genuine(&key).then_some(&record.data)
+    });
     let recorded: HashSet<_> =
         records.flat_map(|data| data.hosts.lines().map(|host| (&*data.namespace, host))).collect();
     // Holders go first, and among them narrow hosts before wide ones, so that each keeps exactly what it had.
@@ -88,11 +96,19 @@ pub(super) fn decide(
             );
             warnings.add(claim.kind, claim.key, "LimitExceeded", message);
         }
+        if held.contains(&host.pattern()) {
+            cache.reads.push(Dependency::Holding(claim.key.namespace.clone(), host.pattern()));
+        }
+
         for wider in host.wildcards() {
-            if let Some((owner, is_partial)) = wildcards.get_mut(&wider) {
-                *is_partial |= *owner != claim.key.namespace;
+            if let Some((owner, is_partial)) = wildcards.get_mut(&wider)
+                && *owner != claim.key.namespace
+            {
+                *is_partial = true;
+                cache.reads.push(Dependency::Fact(Fact::SplitWildcard(wider)));
             }
         }
+        cache.attribute(claim.kind, claim.key);
     }
     for (claim, host) in &granted {
         if let Some((_, true)) = wildcards.get(host) {

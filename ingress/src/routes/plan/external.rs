@@ -10,6 +10,7 @@ use ipnet::IpNet;
 
 use super::BuildCache;
 use super::backends::{Transport, Unresolved};
+use super::dependencies::Dependency;
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::ingress::BackendPort;
 use crate::routes::objects::referenced::Referent;
@@ -80,6 +81,11 @@ impl BuildCache {
                 || key.namespace != namespace && !self.settings.cross_namespace_backends
             {
                 return Err(Unresolved::OtherNamespace(key));
+            }
+
+            self.reads.push(Dependency::Service(key.clone()));
+            if key.namespace != namespace {
+                self.reads.extend([Dependency::Guards(key.namespace.clone()), Dependency::Gateways]);
             }
             if key.namespace != namespace && self.guarded.contains(cluster, &key) {
                 if self.settings.isolate_namespaces {

@@ -2,15 +2,18 @@
 
 mod backends;
 pub(crate) mod challenges;
+mod dependencies;
 mod exclusive;
 mod external;
 pub(crate) mod gateway;
 mod guarded;
+mod incremental;
 mod ingress;
 mod isolation;
 mod nginx;
 mod patterns;
 mod references;
+mod scope;
 mod seniority;
 mod tls_clients;
 mod warnings;
@@ -23,12 +26,15 @@ pub(crate) use annotations::class::CONTROLLER;
 use client::Key;
 
 pub(crate) use self::backends::Upstreams;
+use self::dependencies::{Dependency, FLAGS, Trace};
 pub(crate) use self::exclusive::{Holdings, REASON as HOST_CONFLICT};
 pub(crate) use self::external::ExternalNetwork;
 use self::guarded::GuardedServices;
+pub(crate) use self::incremental::{Changes, Plan};
 pub(crate) use self::ingress::Classes;
 use self::patterns::Patterns;
 use self::references::References;
+pub(crate) use self::scope::{ObjectId, Scope};
 use self::seniority::Seniority;
 use self::tls_clients::TlsClients;
 use self::warnings::{Failures, Warnings};
@@ -81,6 +87,10 @@ pub(crate) struct BuildCache {
     bypassed: BTreeSet<Key>,
     /// The warnings about `bypassed`, for the table that is being built.
     bypass_warnings: Warnings,
+    /// The dependencies of the object under translation.
+    reads: Vec<Dependency>,
+    /// The dependencies of the other objects of the table that is being built.
+    trace: Trace,
     /// By namespace.
     permits: HashMap<String, Arc<Permits>>,
     /// By Ingress.
@@ -88,15 +98,35 @@ pub(crate) struct BuildCache {
 }
 
 impl BuildCache {
-    /// Drops what the served table does not use.
+    /// Drops what the served table does not use, and resets the budgets. Call it before each whole build.
     fn prune(&mut self) {
         self.upstreams.prune();
         self.patterns.prune();
         self.failures.prune();
         self.tls_clients.prune();
-        self.guarded = GuardedServices::default();
+        self.references = References::default();
         self.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
         self.rate_limiters.retain(|_, limiter| Arc::strong_count(limiter) > 1);
+    }
+
+    /// Whether a budget has run out, or an object has failed. Partial builds only add to the budgets, so while this is
+    /// false, no order of the objects would exhaust one.
+    fn is_at_limit(&self) -> bool {
+        self.upstreams.is_at_limit
+            || self.patterns.is_at_limit
+            || self.references.is_at_limit
+            || self.tls_clients.is_at_limit
+            || !self.failures.is_empty()
+    }
+
+    /// Records what was read since the last call as the dependencies of an object.
+    fn attribute(&mut self, kind: Option<GatewayApiKind>, key: &Key) {
+        let reads = self.reads.drain(..).chain(self.references.reads.drain(..));
+        self.trace.entry((key.clone(), kind)).or_default().extend(reads);
+    }
+
+    fn depend(&mut self, kind: Option<GatewayApiKind>, key: &Key, dependency: Dependency) {
+        self.trace.entry((key.clone(), kind)).or_default().push(dependency);
     }
 
     /// Runs the translation of one object under [`Failures::contain`].
@@ -108,6 +138,7 @@ impl BuildCache {
         let mut failures = std::mem::take(&mut self.failures);
         let result = failures.contain(id.clone(), || work(self));
         self.failures = failures;
+        self.attribute(id.0, &id.1);
 
         for service in std::mem::take(&mut self.bypassed) {
             let message = format!(
@@ -139,7 +170,31 @@ pub(crate) struct Report {
     /// The TLS Secrets that the served objects name and may use.
     pub certificates: BTreeSet<Key>,
     /// The namespace and name of each valid one, and its expiry in Unix seconds.
-    pub expiries: Vec<([String; 2], i64)>,
+    pub expiries: BTreeMap<[String; 2], i64>,
+}
+
+impl Report {
+    /// The warnings about an object, in the report of a [`Plan`].
+    pub(crate) fn warnings_of(&self, id: &ObjectId) -> &[Warning] {
+        &self.warnings[warnings::range_of(&self.warnings, id)]
+    }
+
+    fn update_expiry(&mut self, cluster: &Cluster, secret: &Key) {
+        let of_other_type = || {
+            let referent = Referent::Secret(secret.clone());
+            self.referents.get(&referent)?.get("tls.crt")?;
+            cluster.content(&referent)?.ok()
+        };
+        let content =
+            self.certificates.get(secret).and_then(|_| cluster.tls_secret(secret).or_else(of_other_type));
+        let expiry = content.and_then(|content| content.certificate().as_ref().ok()?.expiry());
+
+        let labels = [secret.namespace.clone(), secret.name.clone()];
+        match expiry {
+            Some(time) => self.expiries.insert(labels, time),
+            None => self.expiries.remove(&labels),
+        };
+    }
 }
 
 /// A port of the table while it is built.
@@ -149,7 +204,8 @@ struct ListenerDraft {
     routes: Routes,
 }
 
-/// Builds the table and the report. `is_exclusive` is `--exclusive-hosts`.
+/// Builds the table and the report of all objects, without a [`Plan`].
+#[cfg(test)]
 pub(crate) fn build(
     cluster: &Cluster,
     ports: &Ports,
@@ -157,23 +213,46 @@ pub(crate) fn build(
     cache: &mut BuildCache,
 ) -> (Table, Report) {
     cache.prune();
-    let mut gateways = gateway::Gateways::accept(cluster, ports, &mut cache.references);
+    let (table, report, _) =
+        build_scope(cluster, ports, is_exclusive, cache, &Scope::All, gateway::Users::new());
+    (table, report)
+}
+
+/// Builds the table and the report as if there were no Ingress, Gateway or route outside `scope`. `users` are the
+/// namespaces that use a Gateway through such routes.
+fn build_scope(
+    cluster: &Cluster,
+    ports: &Ports,
+    is_exclusive: bool,
+    cache: &mut BuildCache,
+    scope: &Scope,
+    users: gateway::Users,
+) -> (Table, Report, Trace) {
+    cache.guarded = GuardedServices::default();
+    let mut gateways = gateway::Gateways::accept(cluster, ports, scope, users, cache);
     let mut warnings = Warnings::default();
 
-    let claims = Vec::from_iter(ingress::claims(cluster).into_iter().chain(gateways.claims()));
+    let claims = Vec::from_iter(ingress::claims(cluster, scope).into_iter().chain(gateways.claims()));
     let reserved = isolation::reserve_sign_in_hosts(cluster, &cache.settings, &claims, &mut warnings);
     let (owners, holdings) = match is_exclusive {
-        true => exclusive::decide(cluster, reserved, claims.clone(), &mut warnings),
+        true => exclusive::decide(cluster, reserved, claims.clone(), cache, &mut warnings),
         false => (reserved, Holdings::new()),
     };
     let owners = Arc::new(owners);
     let seniority = Seniority::new(&claims, &owners);
     gateways.apply_exclusive_hosts(&owners, &mut warnings);
 
-    let mut ingresses =
-        ingress::translate(cluster, cache, gateways.tls_listeners(ports.https), owners.clone(), warnings);
+    let mut ingresses = ingress::translate(
+        cluster,
+        scope,
+        cache,
+        gateways.tls_listeners(ports.https),
+        owners.clone(),
+        warnings,
+    );
     let has_gateway = gateways.ports().any(|port| port == ports.http || port == ports.https);
-    let is_shared = !has_gateway && !ingresses.redirects() && ingresses.passthrough.is_empty();
+    let is_shared =
+        !has_gateway && ingresses.redirecting().next().is_none() && ingresses.passthrough.is_empty();
 
     let mut drafts = BTreeMap::<u16, ListenerDraft>::new();
     if ingresses.exist {
@@ -182,7 +261,8 @@ pub(crate) fn build(
         ingresses.add_routes(routes, Some(ports.https), &seniority);
     }
     let default = ingresses.exist.then(|| default_certificate(cluster, cache)).flatten();
-    let needs_self_signed = default.is_none() && ingresses.tls.needs_default;
+    cache.attribute(FLAGS.1, &FLAGS.0);
+    let needs_self_signed = default.is_none() && !ingresses.tls.needs_default.is_empty();
     let has_certificate = !ingresses.tls.certificates.is_empty() || default.is_some() || needs_self_signed;
     if has_certificate || !ingresses.passthrough.is_empty() {
         let secure = drafts.entry(ports.https).or_default();
@@ -193,8 +273,9 @@ pub(crate) fn build(
             secure.routes.add_passthrough(&Host::ingress(host), handler.clone());
         }
         let mut users = HashMap::<&str, Arc<BTreeSet<Box<str>>>>::new();
-        for (host, certificate, namespace) in &ingresses.tls.certificates {
-            let users = users.entry(namespace).or_insert_with(|| Arc::new([(*namespace).into()].into()));
+        for (host, certificate, Key { namespace, .. }) in &ingresses.tls.certificates {
+            let users =
+                users.entry(namespace).or_insert_with(|| Arc::new([namespace.as_str().into()].into()));
             tls.add_for(host, certificate.clone(), Some(users.clone()));
         }
         if !is_shared {
@@ -222,26 +303,38 @@ pub(crate) fn build(
     if let (Some(shared), Some(secure)) = (shared, listeners.get_mut(&ports.https)) {
         secure.routes = shared;
     }
-    let mut certificates = std::mem::take(&mut ingresses.tls.secret_keys);
-    certificates.extend(gateways.secrets().chain(&cache.settings.default_certificate).cloned());
-    let expiry = |key: &Key| {
-        let of_other_type = || cluster.content(&Referent::Secret(key.clone()))?.ok();
-        let time = cluster.tls_secret(key).or_else(of_other_type)?.certificate().as_ref().ok()?.expiry()?;
-        Some(([key.namespace.clone(), key.name.clone()], time))
+
+    gateways.record_dependencies(cache);
+    if let Some(key) = cache.settings.default_certificate.clone() {
+        cache.reads.extend([Dependency::Secret(key.clone()), Dependency::Certificate(key)]);
+        cache.attribute(FLAGS.1, &FLAGS.0);
+    }
+    let trace = std::mem::take(&mut cache.trace);
+    let mut certificates = BTreeSet::new();
+    let mut referents = references::Referents::new();
+    for dependency in trace.values().flatten() {
+        match dependency {
+            Dependency::Certificate(key) => _ = certificates.insert(key.clone()),
+            Dependency::Referent(referent, key) => {
+                referents.entry(referent.clone()).or_default().extend(*key)
+            }
+            _ => {}
+        }
+    }
+
+    let mut report = Report {
+        ports: listeners.keys().copied().collect(),
+        warnings: ingresses.warnings.all,
+        gateway: gateways.report(),
+        holdings,
+        expiries: BTreeMap::new(),
+        certificates,
+        referents,
     };
-    let ports = listeners.keys().copied().collect();
-    (
-        Table { listeners },
-        Report {
-            ports,
-            warnings: ingresses.warnings.all,
-            gateway: gateways.report(),
-            holdings,
-            expiries: certificates.iter().filter_map(expiry).collect(),
-            certificates,
-            referents: cache.references.take(),
-        },
-    )
+    for secret in report.certificates.clone() {
+        report.update_expiry(cluster, &secret);
+    }
+    (Table { listeners }, report, trace)
 }
 
 fn default_certificate(cluster: &Cluster, cache: &mut BuildCache) -> Option<Certificate> {

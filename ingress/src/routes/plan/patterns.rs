@@ -22,27 +22,38 @@ struct Compiled {
     users: HashSet<String>,
 }
 
+/// The cost of one route's expressions so far.
+#[derive(Default)]
+pub(super) struct RouteCost {
+    /// Of those that no older object of the namespace has.
+    paid: usize,
+    total: usize,
+}
+
 #[derive(Default)]
 pub(super) struct Patterns {
+    /// Whether the order of the objects may decide which expressions are rejected.
+    pub is_at_limit: bool,
     compiled: HashMap<(String, Anchoring), Compiled>,
-    /// The cost so far of each namespace, in the table that is being built.
+    /// The cost so far of each namespace, since the last pruning.
     spent: HashMap<String, usize>,
 }
 
 impl Patterns {
-    /// Drops the expressions that the latest table does not use. Call it before each table is built.
+    /// Drops the expressions that the latest table does not use. Call it before each whole build.
     pub(super) fn prune(&mut self) {
         self.compiled.retain(|_, entry| !std::mem::take(&mut entry.users).is_empty());
         self.spent.clear();
+        self.is_at_limit = false;
     }
 
-    /// Compiles an expression, or reuses it. `route_spent` is the cost of the route's earlier expressions.
+    /// Compiles an expression, or reuses it.
     pub(super) fn get(
         &mut self,
         expression: &str,
         anchoring: Anchoring,
         namespace: &str,
-        route_spent: &mut usize,
+        route: &mut RouteCost,
     ) -> Result<Pattern, String> {
         if expression.len() > MAX_LENGTH {
             return Err(format!("a regular expression is longer than {MAX_LENGTH} bytes"));
@@ -50,7 +61,7 @@ impl Patterns {
         let spent = self.spent.entry(namespace.to_owned()).or_default();
         let key = (expression.to_owned(), anchoring);
         let is_paid = self.compiled.get(&key).is_some_and(|entry| entry.users.contains(namespace));
-        if !is_paid && (*route_spent >= MAX_ROUTE_COST || *spent >= MAX_NAMESPACE_COST) {
+        if !is_paid && (route.paid >= MAX_ROUTE_COST || *spent >= MAX_NAMESPACE_COST) {
             return Err(format!(
                 "a route may have {MAX_ROUTE_COST} regular expressions and a namespace {MAX_NAMESPACE_COST}; a large \
                  one counts as {LARGE_COST}"
@@ -72,8 +83,11 @@ impl Patterns {
         if !is_paid {
             compiled.users.insert(namespace.to_owned());
             *spent += compiled.cost;
-            *route_spent += compiled.cost;
+            route.paid += compiled.cost;
         }
+        route.total += compiled.cost;
+        self.is_at_limit |= route.total >= MAX_ROUTE_COST || *spent >= MAX_NAMESPACE_COST;
+
         compiled.pattern.clone().ok_or_else(|| {
             format!("{expression:?} is invalid, too large, or has look-around or over {MAX_GROUPS} groups")
         })

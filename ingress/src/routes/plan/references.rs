@@ -7,6 +7,7 @@ use annotations::values::is_dns_name;
 use client::Key;
 
 use super::backends::{self, Unresolved};
+use super::dependencies::Dependency;
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::referenced::{CRL_KEY, Content, NOT_FOUND, Referent};
 use crate::table::{Authority, Certificate};
@@ -21,7 +22,13 @@ pub(super) const PENDING: &str = "is not read yet";
 pub(crate) type Referents = BTreeMap<Referent, BTreeSet<&'static str>>;
 
 #[derive(Default)]
-pub(super) struct References(HashMap<String, Referents>);
+pub(super) struct References {
+    /// By namespace, the referents since the last pruning.
+    counted: HashMap<String, BTreeSet<Referent>>,
+    /// What the object under translation has asked for.
+    pub reads: Vec<Dependency>,
+    pub is_at_limit: bool,
+}
 
 impl References {
     /// The content of a referent that an object in `namespace` names. A proxy gets only its `keys`.
@@ -39,16 +46,20 @@ impl References {
         if !is_dns_name(name) {
             return Err(format!("{name:?} is not a valid name"));
         }
-        let needed = self.0.entry(namespace.to_owned()).or_default();
+        let needed = self.counted.entry(namespace.to_owned()).or_default();
         let has_all_names = matches!(referent, Referent::DnsName(_))
             && needed.range(Referent::DnsName(String::new())..).count() >= MAX_NAMES_PER_NAMESPACE;
-        if (needed.len() >= MAX_PER_NAMESPACE || has_all_names) && !needed.contains_key(&referent) {
+        if (needed.len() >= MAX_PER_NAMESPACE || has_all_names) && !needed.contains(&referent) {
+            self.is_at_limit = true;
             return Err(format!(
                 "a namespace may refer to {MAX_PER_NAMESPACE} Secrets, ConfigMaps and external hosts, \
                  of which {MAX_NAMES_PER_NAMESPACE} hosts"
             ));
         }
-        needed.entry(referent.clone()).or_default().extend(keys);
+        needed.insert(referent.clone());
+        let keys = keys.iter().copied().map(Some).chain([None]);
+        self.reads.extend(keys.map(|key| Dependency::Referent(referent.clone(), key)));
+
         match cluster.content(&referent) {
             Some(content) => content.map_err(|error| format!("{referent} {error}")),
             None => Err(format!("{referent} {PENDING}")),
@@ -87,14 +98,5 @@ impl References {
             Err(error) if error.ends_with(NOT_FOUND) => Err(Unresolved::NoSecret(key)),
             Err(error) => Err(Unresolved::BadSecret(key, error)),
         }
-    }
-
-    /// The referents since the last call. Several namespaces may read different keys of one.
-    pub(super) fn take(&mut self) -> Referents {
-        let mut all = Referents::new();
-        for (referent, keys) in self.0.drain().flat_map(|(_, needed)| needed) {
-            all.entry(referent).or_default().extend(keys);
-        }
-        all
     }
 }

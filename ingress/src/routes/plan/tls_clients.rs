@@ -11,8 +11,9 @@ const MAX_NAMESPACE_BYTES: usize = 4 << 20;
 #[derive(Default)]
 pub(super) struct TlsClients {
     all: HashMap<TlsSettings, Entry>,
-    /// The bytes so far of each namespace, in the table that is being built.
+    /// The bytes so far of each namespace, since the last pruning.
     spent: HashMap<String, usize>,
+    pub is_at_limit: bool,
 }
 
 struct Entry {
@@ -22,9 +23,10 @@ struct Entry {
 }
 
 impl TlsClients {
-    /// Drops the clients that the latest table did not ask for. Call it before each table is built.
+    /// Drops the clients that the latest table did not ask for. Call it before each whole build.
     pub(super) fn prune(&mut self) {
         self.spent.clear();
+        self.is_at_limit = false;
         self.all.retain(|_, entry| {
             entry.by_server_name.retain(|_, client| Arc::strong_count(client) > 1);
             std::mem::take(&mut entry.is_used)
@@ -41,6 +43,7 @@ impl TlsClients {
         let identity = settings.identity.iter().flat_map(|(chain, key)| [chain, key]);
         *spent += settings.ca.iter().chain(identity).map(Vec::len).sum::<usize>();
         if *spent > MAX_NAMESPACE_BYTES {
+            self.is_at_limit = true;
             return Err(format!(
                 "a namespace may use {MAX_NAMESPACE_BYTES} bytes of certificates for backends"
             ));

@@ -1,12 +1,14 @@
 //! The Warning events of a table, and the containment of a panic while one object is translated.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use client::Key;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::ObjectId;
 use crate::routes::cluster::GatewayApiKind;
 
 /// The most warnings of one reason about one object.
@@ -25,6 +27,19 @@ pub(crate) struct Warning {
     pub reason: &'static str,
     pub impact: Impact,
     pub message: String,
+}
+
+impl Warning {
+    /// Sorts as an [`ObjectId`].
+    pub(super) fn object(&self) -> (&Key, Option<GatewayApiKind>) {
+        (&self.key, self.kind)
+    }
+}
+
+/// The position of an object's warnings among those that are sorted by object.
+pub(super) fn range_of(sorted: &[Warning], (key, kind): &ObjectId) -> Range<usize> {
+    let start = sorted.partition_point(|warning| warning.object() < (key, *kind));
+    start..sorted.partition_point(|warning| warning.object() <= (key, *kind))
 }
 
 /// What a warning means for the object's requests, from the mildest.
@@ -102,6 +117,10 @@ impl Failures {
     /// Drops the entries whose back-off has ended.
     pub(super) fn prune(&mut self) {
         self.0.retain(|_, until| *until > Instant::now());
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Runs the work for one object. `None` if it panics, or recently panicked or stalled.

@@ -34,9 +34,20 @@ pub(crate) fn updates(cluster: &Cluster, report: &Report) -> Vec<Write> {
 
 /// The deletions of the copies that no route names, or whose source is gone. The caches must be complete.
 pub(crate) fn deletions(cluster: &Cluster, report: &Report) -> Vec<Write> {
+    deletions_among(cluster, report, cluster.copies.iter().map(|(key, _)| key))
+}
+
+/// Those of the [`deletions`] that have one of `keys`. The report may lack the originals of other copies.
+pub(crate) fn deletions_among<'a>(
+    cluster: &Cluster,
+    report: &Report,
+    keys: impl Iterator<Item = &'a Key>,
+) -> Vec<Write> {
     let needed: HashSet<_> = desired(cluster, report).map(|(key, _)| key).collect();
-    let unused = cluster.copies.iter().filter(|(key, _)| !needed.contains(key));
-    unused.filter_map(|(key, copy)| Write::deletion(cluster, Kind::SecretCopy, key, &copy.uid)).collect()
+    let unused = keys.filter(|key| !needed.contains(*key));
+    unused
+        .filter_map(|key| Write::deletion(cluster, Kind::SecretCopy, key, &cluster.copies.get(key)?.uid))
+        .collect()
 }
 
 /// Each copy's key and content. A source that could not be read yet has none, and its copy stays as it is.

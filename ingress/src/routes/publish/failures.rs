@@ -147,15 +147,15 @@ fn by_namespace(state: &State, outcomes: &Outcomes) -> BTreeMap<String, Vec<Entr
 }
 
 /// The requests that matched no path of a host, for each Ingress that serves the host.
-fn unrouted(State { cluster, report, .. }: &State, outcomes: &Outcomes) -> Vec<Failures> {
-    let Some(report) = report else { return Vec::new() };
+fn unrouted(state: &State, outcomes: &Outcomes) -> Vec<Failures> {
+    let Some(report) = state.report() else { return Vec::new() };
     let hosts = outcomes.unrouted_hosts();
     if hosts.is_empty() {
         return Vec::new();
     }
 
     let mut failures = Vec::new();
-    for (host, keys) in readers(cluster, report, |host| hosts.contains_key(host)) {
+    for (host, keys) in readers(&state.cluster, report, |host| hosts.contains_key(host)) {
         for Key { namespace, name } in keys.into_iter().cloned() {
             let source = Arc::new(Source { kind: "Ingress", namespace, name });
             failures.push(Failures {

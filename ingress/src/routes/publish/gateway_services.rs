@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::Write;
 use super::exposure::{self, NAME};
-use crate::routes::cluster::{Cluster, Kind};
+use crate::routes::cluster::{Cluster, GatewayApiKind, Kind};
 use crate::routes::objects::core::{Address, Port};
 use crate::routes::objects::digest;
-
+use crate::routes::plan::Scope;
 use crate::routes::plan::gateway::{ListenerReport, Problem, Report, service_of};
 
 const MAX_LABEL_BYTES: usize = 63;
@@ -21,9 +21,10 @@ const MAX_LABEL_BYTES: usize = 63;
 type PortMap = BTreeMap<u16, u16>;
 
 /// The writes for the Services and slices that are missing or outdated.
-pub(crate) fn updates(cluster: &Cluster, report: &Report) -> Vec<Write> {
+pub(crate) fn updates(cluster: &Cluster, report: &Report, scope: &Scope) -> Vec<Write> {
     let mut writes = Vec::new();
-    for (key, (.., listeners)) in &report.gateways {
+    for (key, _) in scope.select(Some(GatewayApiKind::Gateway), &cluster.gateways) {
+        let Some((.., listeners)) = report.gateways.get(key) else { continue };
         let ports = listeners.iter().filter_map(|listener| Some((listener.port, listener.target?)));
         writes.extend(service(cluster, key, listeners));
         let recorded = ports

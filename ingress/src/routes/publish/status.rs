@@ -11,15 +11,15 @@ use crate::routes::objects::gateway::{GROUP, Status};
 use crate::routes::plan::gateway::{
     Condition, INSECURE_MODE, ListenerReport, NO_LISTENER_SETS, Parent, Problem, Report,
 };
-use crate::routes::plan::{CONTROLLER, Classes};
+use crate::routes::plan::{CONTROLLER, Classes, Scope};
 
 /// The most addresses that a Gateway's status may hold.
 const MAX_ADDRESSES: usize = 16;
 
 /// Publishes `addresses` in the served Ingresses, and withdraws them from an Ingress that has moved to another class.
-pub(crate) fn ingresses(cluster: &Cluster, addresses: &[Address]) -> Vec<Write> {
+pub(crate) fn ingresses(cluster: &Cluster, addresses: &[Address], scope: &Scope) -> Vec<Write> {
     let (classes, mut writes) = (Classes::of(cluster), Vec::new());
-    for (key, ingress) in cluster.ingresses.iter() {
+    for (key, ingress) in scope.select(None, &cluster.ingresses) {
         let desired = match classes.select(&ingress.body) {
             Some(_) => addresses,
             None if ingress.status.is_managed => &[],
@@ -39,31 +39,28 @@ pub(crate) fn gateway_api(
     report: &Report,
     has_load_balancer: bool,
     now: &str,
+    scope: &Scope,
 ) -> Vec<Write> {
     let mut writer =
         Writer { cluster, has_load_balancer, is_dedicated: report.is_dedicated, now, writes: Vec::new() };
-    for (key, (generation, accepted)) in &report.classes {
-        writer.update(
-            GatewayApiKind::GatewayClass,
-            key,
-            cluster.gateway_classes.get(key),
-            *generation,
-            |renderer, present| renderer.class(accepted, present),
-        );
+    for (key, class) in scope.select(Some(GatewayApiKind::GatewayClass), &cluster.gateway_classes) {
+        let Some((generation, accepted)) = report.classes.get(key) else { continue };
+        writer.update(GatewayApiKind::GatewayClass, key, class, *generation, |renderer, present| {
+            renderer.class(accepted, present)
+        });
     }
-    for (key, (generation, accepted, listeners)) in &report.gateways {
-        writer.update(
-            GatewayApiKind::Gateway,
-            key,
-            cluster.gateways.get(key),
-            *generation,
-            |renderer, present| renderer.gateway(key, accepted, report.insecure.get(key), listeners, present),
-        );
+
+    for (key, gateway) in scope.select(Some(GatewayApiKind::Gateway), &cluster.gateways) {
+        let Some((generation, accepted, listeners)) = report.gateways.get(key) else { continue };
+        writer.update(GatewayApiKind::Gateway, key, gateway, *generation, |renderer, present| {
+            renderer.gateway(key, accepted, report.insecure.get(key), listeners, present)
+        });
     }
+
     let rejected = ["Accepted", "Programmed"]
         .map(|kind| Condition::unless(kind, Some(("NotAllowed", NO_LISTENER_SETS.to_owned()))));
-    for (key, generation) in &report.listener_sets {
-        let set = cluster.listener_sets.get(key);
+    for (key, set) in scope.select(Some(GatewayApiKind::ListenerSet), &cluster.listener_sets) {
+        let Some(generation) = report.listener_sets.get(key) else { continue };
         writer.update(
             GatewayApiKind::ListenerSet,
             key,
@@ -72,19 +69,22 @@ pub(crate) fn gateway_api(
             |renderer, present| json!({"conditions": renderer.conditions(&rejected, &present["conditions"])}),
         );
     }
+
     for (kind, store) in cluster.routes() {
-        for (key, route) in store.iter() {
+        for (key, route) in scope.select(Some(kind), store) {
             let result = report.routes.get(&(kind, key.clone()));
             let (generation, parents) =
                 result.map_or((route.generation, &[][..]), |(generation, all)| (*generation, all));
-            writer.update(kind, key, Some(route), generation, |renderer, present| {
+            writer.update(kind, key, route, generation, |renderer, present| {
                 renderer.parents(["parents", "parentRef"], parents, present)
             });
         }
     }
-    for (key, (generation, ancestors)) in &report.tls_policies {
-        let policy = cluster.tls_policies.as_ref().and_then(|store| store.get(key));
-        writer.update(GatewayApiKind::BackendTlsPolicy, key, policy, *generation, |renderer, present| {
+
+    let kind = GatewayApiKind::BackendTlsPolicy;
+    for (key, policy) in cluster.tls_policies.iter().flat_map(|store| scope.select(Some(kind), store)) {
+        let Some((generation, ancestors)) = report.tls_policies.get(key) else { continue };
+        writer.update(kind, key, policy, *generation, |renderer, present| {
             renderer.parents(["ancestors", "ancestorRef"], ancestors, present)
         });
     }
@@ -112,12 +112,15 @@ impl Writer<'_> {
         &mut self,
         kind: GatewayApiKind,
         key: &Key,
-        object: Option<&Object<B, Status>>,
+        object: &Object<B, Status>,
         generation: i64,
         make: impl FnOnce(&StatusRenderer<'_>, &Value) -> Value,
     ) {
         // The conditions of a newer generation come with the next table.
-        let Some(object) = object.filter(|object| object.generation == generation) else { return };
+        if object.generation != generation {
+            return;
+        }
+
         let present = object.status.value();
         let desired = make(&StatusRenderer { writer: self, generation }, &present);
         if desired

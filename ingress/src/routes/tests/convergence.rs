@@ -88,6 +88,19 @@ async fn the_watch_of_nodes_follows_a_node_list_from_the_journal() {
 }
 
 #[test]
+fn no_watch_brings_all_secrets_or_configmaps() {
+    let cluster = Cluster::default();
+    let options = |kind| crate::routes::state::list_options(&cluster, kind);
+
+    // Helm's releases, for one, are Secrets of another type.
+    assert_eq!(options(Kind::Secret).fields, "type=kubernetes.io/tls");
+    for kind in [Kind::SecretCopy, Kind::HostRecord, Kind::NodeList, Kind::Challenges] {
+        assert_eq!(cluster.target(kind).unwrap().namespace, "windlass-ingress");
+        assert!(!options(kind).labels.is_empty() || !options(kind).fields.is_empty(), "{kind:?}");
+    }
+}
+
+#[test]
 fn a_status_invalidates_the_table_only_if_the_build_reads_it() {
     let service = |gateway: &str| {
         let annotations = json!({"windlass.dev/gateway": gateway});
@@ -96,7 +109,11 @@ fn a_status_invalidates_the_table_only_if_the_build_reads_it() {
 
     for (before, after, expected) in [
         (ingress("a", "windlass", false), ingress("a", "windlass", true), Invalidated::Nothing),
-        (ingress("a", "missing", false), ingress("a", "missing", true), Invalidated::Table),
+        (
+            ingress("a", "missing", false),
+            ingress("a", "missing", true),
+            Invalidated::Object(client::Key::new("app", "a")),
+        ),
         (service("app/edge"), service("app/edge"), Invalidated::Nothing),
         (service(""), service("app/edge"), Invalidated::Table),
     ] {
@@ -123,19 +140,17 @@ impl Watching {
     }
 
     fn build(&self) -> (Table, Report) {
-        let State { cluster, cache, .. } = &mut *self.shared.state.lock();
-        plan::build(
-            cluster,
-            &Ports { http: 80, https: 443, gateway: Vec::new(), dedicated: None },
-            false,
-            cache,
-        )
+        let State { cluster, cache, plan, .. } = &mut *self.shared.state.lock();
+        let ports = Ports { http: 80, https: 443, gateway: Vec::new(), dedicated: None };
+        plan.update(cluster, &ports, false, cache, &mut plan::Changes::default());
+        (plan.table.clone(), Report { warnings: plan.report.warnings.clone(), ..Report::default() })
     }
 }
 
 /// The warnings, and each host's backends and endpoints.
 fn summary((table, report): &(Table, Report)) -> Vec<String> {
     let mut lines = Vec::from_iter(report.warnings.iter().map(|warning| format!("{warning:?}")));
+    lines.sort();
     for host in NAMES {
         let rule = rule(table, 80, Request::get(format!("http://{host}/")));
         lines.extend(rule.iter().flat_map(|rule| &rule.backends).map(|backend| match &backend.target {

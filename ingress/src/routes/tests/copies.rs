@@ -73,6 +73,9 @@ fn a_proxy_serves_from_copies_of_exactly_what_routes_may_name() {
 #[test]
 fn a_table_waits_once_for_each_new_secret() {
     let (mut proxy, mut awaited, start) = (site(Role::Proxy), AwaitedCopies::default(), Instant::now());
+    let mut plan = plan::Plan::default();
+    let mut changes = plan::Changes::default();
+    let ports = Ports { http: 80, https: 443, gateway: Vec::new(), dedicated: None };
     for (secret, seconds, waits) in [
         ("first", 0, false),
         ("a", 0, true),
@@ -82,11 +85,15 @@ fn a_table_waits_once_for_each_new_secret() {
         ("d", 4, true),
     ] {
         proxy.add(&ingress("windlass", secret));
-        let report = proxy.build().1;
+        plan.invalidate(&proxy.cluster, Kind::Ingress, &Invalidated::Object(Key::new("app", "windlass")));
+        plan.update(&proxy.cluster, &ports, false, &mut proxy.cache, &mut changes);
         assert_eq!(
-            awaited.are_due(&proxy.cluster, &report, start + Duration::from_secs(seconds)),
+            awaited.are_due(&proxy.cluster, &plan, &changes, start + Duration::from_secs(seconds)),
             waits,
             "{seconds}"
         );
+        if !waits {
+            changes = plan::Changes::default();
+        }
     }
 }

@@ -16,14 +16,14 @@ pub(super) fn settle(fixture: &mut Fixture) -> Vec<Value> {
     for _step in ["Services", "EndpointSlices"] {
         let report = fixture.build().1;
         announce(fixture, 1, &report.ports);
-        for object in bodies(gateway_services::updates(&fixture.cluster, &report.gateway)) {
+        for object in bodies(gateway_services::updates(&fixture.cluster, &report.gateway, &Scope::All)) {
             fixture.change(RawKind::Modified, &object);
             written.push(object);
         }
         assert!(gateway_services::deletions(&fixture.cluster, &report.gateway).is_empty());
     }
     let report = fixture.build().1;
-    assert!(gateway_services::updates(&fixture.cluster, &report.gateway).is_empty());
+    assert!(gateway_services::updates(&fixture.cluster, &report.gateway, &Scope::All).is_empty());
     written
 }
 
@@ -93,8 +93,13 @@ fn a_gateway_is_programmed_with_the_requested_address_and_keeps_it_while_invalid
         service["status"] = json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
         fixture.change(RawKind::Modified, &service);
         let report = fixture.build().1;
-        let status =
-            &bodies(status::gateway_api(&fixture.cluster, &report.gateway, true, "now"))[0]["status"];
+        let status = &bodies(status::gateway_api(
+            &fixture.cluster,
+            &report.gateway,
+            true,
+            "now",
+            &Scope::All,
+        ))[0]["status"];
         assert_eq!([&status["addresses"][0]["value"], &status["conditions"][1]["reason"]], [ip, reason]);
     }
     fixture.add(&gateway("gw", "listeners: [{name: l, port: 22, protocol: UDP}]"));
@@ -141,7 +146,8 @@ fn features_are_published_only_where_the_crd_stores_them() {
             }),
         );
         let report = fixture.build().1;
-        let class = bodies(status::gateway_api(&fixture.cluster, &report.gateway, true, "now")).remove(0);
+        let class = bodies(status::gateway_api(&fixture.cluster, &report.gateway, true, "now", &Scope::All))
+            .remove(0);
         assert_eq!(class["status"]["supportedFeatures"][0]["name"] == "BackendTLSPolicy", is_published);
     }
 }

@@ -189,11 +189,17 @@ fn endpoints_change_in_place_and_fall_back_to_terminating_ones() {
 #[test]
 fn a_status_write_builds_no_table() {
     let (mut fixture, mut object) = (Fixture::new(), ingress("one", 2020, &["a.test / Prefix a 80"]));
-    assert_eq!(fixture.change(RawKind::Added, &object), Invalidated::Table);
+    assert_eq!(
+        fixture.change(RawKind::Added, &object),
+        Invalidated::Object(client::Key::new("app", object["metadata"]["name"].as_str().unwrap()))
+    );
     object["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
     assert_eq!(fixture.change(RawKind::Modified, &object), Invalidated::Nothing);
     object["metadata"]["annotations"] = json!({"windlass.dev/ssl-redirect": "true"});
-    assert_eq!(fixture.change(RawKind::Modified, &object), Invalidated::Table);
+    assert_eq!(
+        fixture.change(RawKind::Modified, &object),
+        Invalidated::Object(client::Key::new("app", object["metadata"]["name"].as_str().unwrap()))
+    );
 }
 
 #[test]

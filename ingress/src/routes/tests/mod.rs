@@ -6,6 +6,7 @@ mod dedicated;
 mod exclusive;
 mod extreme;
 mod gateway;
+mod incremental;
 mod ingress;
 mod publish;
 mod traefik;
@@ -17,7 +18,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, GatewayApiKind, Invalidated, Kind};
-use super::plan::{self, BuildCache, Ports, Report};
+use super::plan::{self, BuildCache, Ports, Report, Scope};
 use crate::table::{Filter, Rule, Table, Target};
 
 /// Our default class, and Services `a` and `b` in the namespace `app`.
@@ -53,26 +54,8 @@ impl Fixture {
     }
 
     fn change(&mut self, change: RawKind, object: &Value) -> Invalidated {
-        let api_kind = |name: &Value, of: fn(GatewayApiKind) -> &'static str| {
-            GatewayApiKind::ALL.into_iter().find(|kind| *name == of(*kind)).unwrap()
-        };
-        let kind = match object["kind"].as_str().unwrap() {
-            "IngressClass" => Kind::IngressClass,
-            "Ingress" => Kind::Ingress,
-            "Service" => Kind::Service,
-            "EndpointSlice" => Kind::EndpointSlice,
-            "Secret" if object["metadata"]["namespace"] == "windlass-ingress" => Kind::SecretCopy,
-            "Secret" => Kind::Secret,
-            "Node" => Kind::Node,
-            "Namespace" => Kind::Namespace,
-            "ConfigMap" => Kind::HostRecord,
-            "NodeList" => Kind::NodeList,
-            "Challenges" => Kind::Challenges,
-            "CRD" => Kind::Crd(api_kind(&object["metadata"]["name"], GatewayApiKind::resource)),
-            _ => Kind::GatewayApi(api_kind(&object["kind"], GatewayApiKind::name)),
-        };
         self.cluster.apply(
-            kind,
+            kind_of(object),
             &ReflectorEvent::Changed(RawEvent { kind: change, object: object.to_string().into() }),
         )
     }
@@ -108,6 +91,27 @@ impl Fixture {
             self.is_exclusive,
             &mut self.cache,
         )
+    }
+}
+
+fn kind_of(object: &Value) -> Kind {
+    let api_kind = |name: &Value, of: fn(GatewayApiKind) -> &'static str| {
+        GatewayApiKind::ALL.into_iter().find(|kind| *name == of(*kind)).unwrap()
+    };
+    match object["kind"].as_str().unwrap() {
+        "IngressClass" => Kind::IngressClass,
+        "Ingress" => Kind::Ingress,
+        "Service" => Kind::Service,
+        "EndpointSlice" => Kind::EndpointSlice,
+        "Secret" if object["metadata"]["namespace"] == "windlass-ingress" => Kind::SecretCopy,
+        "Secret" => Kind::Secret,
+        "Node" => Kind::Node,
+        "Namespace" => Kind::Namespace,
+        "ConfigMap" => Kind::HostRecord,
+        "NodeList" => Kind::NodeList,
+        "Challenges" => Kind::Challenges,
+        "CRD" => Kind::Crd(api_kind(&object["metadata"]["name"], GatewayApiKind::resource)),
+        _ => Kind::GatewayApi(api_kind(&object["kind"], GatewayApiKind::name)),
     }
 }
 

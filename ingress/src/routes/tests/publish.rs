@@ -108,6 +108,7 @@ fn the_status_of_another_class_is_touched_only_if_we_wrote_it() {
         let writes = bodies(status::ingresses(
             &fixture.cluster,
             &[Address { ip: Some("192.0.2.1".into()), hostname: None }],
+            &Scope::All,
         ));
         assert_eq!(
             writes.first().map(|one| one["status"]["loadBalancer"]["ingress"].clone()),
@@ -136,7 +137,7 @@ fn gateway_status_follows_the_replicas_and_keeps_what_others_wrote() {
     fixture.change(RawKind::Added, &route);
     let writes = |fixture: &mut Fixture, now| {
         let report = fixture.build().1;
-        bodies(status::gateway_api(&fixture.cluster, &report.gateway, false, now))
+        bodies(status::gateway_api(&fixture.cluster, &report.gateway, false, now, &Scope::All))
     };
     let first = writes(&mut fixture, "then");
     assert_eq!(first[0]["status"]["conditions"][1]["reason"], "AddressNotAssigned");
@@ -181,7 +182,7 @@ fn kinds_that_are_not_served_say_so_unless_their_gateway_is_foreign() {
         }
     }
     let report = fixture.build().1;
-    let writes = bodies(status::gateway_api(&fixture.cluster, &report.gateway, false, "now"));
+    let writes = bodies(status::gateway_api(&fixture.cluster, &report.gateway, false, "now", &Scope::All));
     assert_eq!(writes.len(), 3);
     for write in &writes {
         let accepted = &write.pointer("/status/parents/0").unwrap_or(&write["status"])["conditions"][0];

@@ -12,9 +12,10 @@ use super::{Condition, Gateways, NO_LISTENER_SETS, Parent, Problem};
 use crate::routes::cluster::GatewayApiKind;
 use crate::routes::objects::gateway::{GROUP, Reference, Route, Status};
 use crate::routes::objects::{Object, Spec};
+use crate::routes::plan::dependencies::Dependency;
 use crate::routes::plan::seniority::Seniority;
 use crate::routes::plan::warnings::{Impact, Warnings};
-use crate::routes::plan::{BuildCache, ListenerDraft};
+use crate::routes::plan::{BuildCache, ListenerDraft, Scope};
 use crate::table::{Host, HostOwners};
 
 /// The most parents and hostnames of one route; well above what the CRDs accept.
@@ -41,17 +42,28 @@ type AllowedNamespaces<'a> = HashMap<(usize, &'a str), bool>;
 
 impl<'a> Gateways<'a> {
     /// Finds the listeners of every route.
-    pub(super) fn bind_routes(&mut self) {
+    pub(super) fn bind_routes(&mut self, cache: &mut BuildCache) {
         let (mut routes, mut allowed) = (Vec::new(), AllowedNamespaces::new());
         for (kind, store) in self.cluster.routes() {
-            let local = store.iter().filter(|(key, _)| !self.cluster.is_template(key));
+            let local = self
+                .scope
+                .select(Some(kind), store)
+                .into_iter()
+                .filter(|(key, _)| !self.cluster.is_template(key));
             routes.extend(local.filter_map(|(key, route)| self.bind(kind, key, route, &mut allowed)));
         }
         routes.sort_by_key(|route| (&*route.object.created, route.key));
         for route in &routes {
             for index in route.hostnames.keys() {
-                if let Some(users) = self.users.get_mut(self.listeners[*index].gateway) {
-                    Arc::make_mut(users).insert(route.key.namespace.as_str().into());
+                let gateway = self.listeners[*index].gateway;
+                let namespace = route.key.namespace.as_str();
+                if let Some(users) = self.users.get_mut(gateway).filter(|_| namespace != gateway.namespace) {
+                    Arc::make_mut(users).insert(namespace.into());
+                    cache.depend(
+                        Some(route.kind),
+                        route.key,
+                        Dependency::User(gateway.clone(), namespace.into()),
+                    );
                 }
             }
         }
@@ -176,15 +188,24 @@ impl<'a> Gateways<'a> {
         let held: HashSet<_> = holding
             .map(|holder| (holder.report.host_port(), holder.spec.hostname.trim_start_matches('*')))
             .collect();
-        let mut tls_policies = TlsPolicies::evaluate(self.cluster, cache);
+        let backends = matches!(self.scope, Scope::Only(_)).then(|| self.backends());
+        let mut tls_policies = TlsPolicies::evaluate(self.cluster, cache, backends.as_ref());
         for route in std::mem::take(&mut self.routes) {
             let rules = self.rules(&route, cache, &tls_policies, warnings);
             let gateways = route.hostnames.keys().map(|index| self.listeners[*index].gateway).collect();
-            rules.services.iter().for_each(|service| tls_policies.add_ancestors(service, &gateways));
+            for service in &rules.services {
+                tls_policies.add_ancestors(service, &gateways, &mut cache.reads);
+            }
+
             let mut is_served = route.hostnames.is_empty();
             for (index, names) in &route.hostnames {
                 self.listeners[*index].report.attached_routes += usize::from(rules.rejection().is_none());
                 let listener = &self.listeners[*index];
+                if rules.rejection().is_none() {
+                    let position = index - self.ranges[listener.gateway].start;
+                    cache.reads.push(Dependency::Attachment(listener.gateway.clone(), position));
+                }
+
                 let handlers =
                     Vec::from_iter(rules.matches.iter().map(|(_, handler)| listener.handler(handler)));
                 let mut draft = listener.report.served_port().and_then(|port| drafts.get_mut(&port));
@@ -220,6 +241,8 @@ impl<'a> Gateways<'a> {
                     }
                 }
             }
+            cache.attribute(Some(route.kind), route.key);
+
             let foreign = (!is_served)
                 .then(|| ("HostnameConflict", "the route's hostnames belong to other namespaces".to_owned()));
             let parents = route
@@ -231,6 +254,22 @@ impl<'a> Gateways<'a> {
                 .insert((route.kind, route.key.clone()), (route.object.generation, parents.collect()));
         }
         tls_policies.report(&mut self.report);
+    }
+
+    /// The namespace and name of each backend and mirror of the routes.
+    fn backends(&self) -> HashSet<(&'a str, &'a str)> {
+        let mut backends = HashSet::new();
+        for &BoundRoute { key, object, .. } in &self.routes {
+            for rule in &object.body.spec.rules {
+                let mirrors = rule.filters.iter().flat_map(|filter| &filter.request_mirror);
+                let references = rule.backend_refs.iter().map(|backend| &backend.to);
+                for reference in references.chain(mirrors.map(|mirror| &mirror.backend_ref)) {
+                    backends
+                        .insert((reference.namespace.as_deref().unwrap_or(&key.namespace), &*reference.name));
+                }
+            }
+        }
+        backends
     }
 
     fn rules(

@@ -22,11 +22,11 @@ pub(crate) use self::frontend::INSECURE_MODE;
 use self::listeners::{EvaluatedListener, ListenerIndex};
 pub(crate) use self::target_ports::service_of;
 use self::target_ports::{TargetPort, TargetPorts};
+use super::dependencies::{Dependency, Fact};
 use super::exclusive::{self, Claim};
-use super::references::References;
 use super::seniority::Seniority;
 use super::warnings::Warnings;
-use super::{BuildCache, CONTROLLER, ListenerDraft, Ports};
+use super::{BuildCache, CONTROLLER, ListenerDraft, Ports, Scope};
 use crate::routes::cluster::{Cluster, GatewayApiKind};
 use crate::routes::objects::Text;
 use crate::routes::objects::gateway::{GROUP, Gateway, Reference, TypedValue};
@@ -36,6 +36,9 @@ use crate::table::{Host, HostOwners, Rule};
 const MAX_LISTENERS: usize = 256;
 /// The message of a ListenerSet, and of its routes.
 pub(crate) const NO_LISTENER_SETS: &str = "ListenerSet is not supported; add its listeners to the Gateway";
+
+/// By Gateway, the namespaces of its routes.
+pub(super) type Users = HashMap<Key, Vec<Text>>;
 
 /// The conditions of all Gateway API objects, each with its observed generation.
 #[derive(Default)]
@@ -111,6 +114,7 @@ pub(super) struct TlsListener<'a> {
 /// The Gateways of this controller's classes while a table is built.
 pub(super) struct Gateways<'a> {
     cluster: &'a Cluster,
+    scope: &'a Scope,
     listeners: Vec<EvaluatedListener<'a>>,
     /// The indices of each Gateway's listeners.
     ranges: HashMap<&'a Key, Range<usize>>,
@@ -124,10 +128,17 @@ pub(super) struct Gateways<'a> {
 }
 
 impl<'a> Gateways<'a> {
-    pub(super) fn accept(cluster: &'a Cluster, ports: &Ports, references: &mut References) -> Self {
+    /// `other_users` are those through routes outside `scope`.
+    pub(super) fn accept(
+        cluster: &'a Cluster,
+        ports: &Ports,
+        scope: &'a Scope,
+        mut other_users: Users,
+        cache: &mut BuildCache,
+    ) -> Self {
         let (listeners, ranges, routes, users, report) = Default::default();
         let shared_https_port = ports.dedicated.is_none().then_some(ports.https);
-        let mut all = Self { cluster, listeners, ranges, routes, users, shared_https_port, report };
+        let mut all = Self { cluster, scope, listeners, ranges, routes, users, shared_https_port, report };
         let mut older = ListenerIndex::default();
         for (key, class) in cluster.gateway_classes.iter() {
             if &*class.body.spec.controller_name == CONTROLLER {
@@ -139,8 +150,10 @@ impl<'a> Gateways<'a> {
         }
         let mut target_ports = ports.dedicated.clone().map(|range| TargetPorts::new(cluster, range));
         all.report.is_dedicated = target_ports.is_some();
-        for (key, object) in
-            cluster.gateways.by_age().into_iter().filter(|(key, _)| !cluster.is_template(key))
+        for (key, object) in scope
+            .by_age(Some(GatewayApiKind::Gateway), &cluster.gateways)
+            .into_iter()
+            .filter(|(key, _)| !cluster.is_template(key))
         {
             let gateway = &object.body.spec;
             let Some((_, class)) = all.report.classes.get(&Key::new("", &*gateway.gateway_class_name)) else {
@@ -161,10 +174,19 @@ impl<'a> Gateways<'a> {
                 if let Some(validation) =
                     gateway.tls.frontend.validation(listener).filter(|_| accepted.holds_port)
                 {
-                    accepted.validate_clients(cluster, references, validation);
+                    accepted.validate_clients(cluster, &mut cache.references, validation);
                 }
+                cache.reads.extend(accepted.secrets.iter().cloned().map(Dependency::Secret));
                 all.listeners.push(accepted);
             }
+
+            let certificates = gateway.listeners.iter().flat_map(|listener| &listener.tls.certificate_refs);
+            let cas =
+                gateway.tls.frontend.validations().flat_map(|validation| &validation.ca_certificate_refs);
+            let namespaces = certificates.chain(cas).filter_map(|reference| reference.namespace.as_deref());
+            cache.reads.extend(namespaces.map(|namespace| Dependency::Grants(namespace.to_owned())));
+            cache.attribute(Some(GatewayApiKind::Gateway), key);
+
             if let Some(condition) = frontend::insecure_condition(&gateway.tls.frontend) {
                 all.report.insecure.insert(key.clone(), condition);
             }
@@ -177,14 +199,15 @@ impl<'a> Gateways<'a> {
                 .gateways
                 .insert(key.clone(), (object.generation, accepted_condition(problem, own), Vec::new()));
             all.ranges.insert(key, first..all.listeners.len());
-            all.users.insert(key, Arc::new([key.namespace.as_str().into()].into()));
+            let users = other_users.remove(key).into_iter().flatten().chain([key.namespace.as_str().into()]);
+            all.users.insert(key, Arc::new(users.collect()));
         }
-        for (key, set) in cluster.listener_sets.iter() {
+        for (key, set) in scope.select(Some(GatewayApiKind::ListenerSet), &cluster.listener_sets) {
             if all.is_own_gateway(&set.body.spec.parent_ref, &key.namespace) {
                 all.report.listener_sets.insert(key.clone(), set.generation);
             }
         }
-        all.bind_routes();
+        all.bind_routes(cache);
         all
     }
 
@@ -227,9 +250,13 @@ impl<'a> Gateways<'a> {
         self.listeners.iter().filter_map(|listener| listener.report.served_port())
     }
 
-    /// The TLS Secrets that the listeners need.
-    pub(super) fn secrets(&self) -> impl Iterator<Item = &Key> {
-        self.listeners.iter().filter(|listener| listener.holds_port).flat_map(|listener| &listener.secrets)
+    /// Records the ports that each Gateway opens, and the TLS Secrets that it needs.
+    pub(super) fn record_dependencies(&self, cache: &mut BuildCache) {
+        for listener in self.listeners.iter().filter(|listener| listener.holds_port) {
+            let port = listener.report.served_port().map(|port| Dependency::Fact(Fact::GatewayPort(port)));
+            cache.reads.extend(listener.secrets.iter().cloned().map(Dependency::Certificate).chain(port));
+            cache.attribute(Some(GatewayApiKind::Gateway), listener.gateway);
+        }
     }
 
     /// The served listeners on the HTTPS port `port`, by hostname.

@@ -14,7 +14,9 @@ use crate::routes::objects::gateway::{self as spec, Method, Reference, Route, Ty
 use crate::routes::objects::ingress::BackendPort;
 use crate::routes::plan::BuildCache;
 use crate::routes::plan::backends::{Transport, Unresolved};
+use crate::routes::plan::dependencies::Dependency;
 use crate::routes::plan::external::service_of;
+use crate::routes::plan::patterns::RouteCost;
 use crate::table::{
     Anchoring, Backend, Handler, Match, Mirror, Path, Pattern, Policy, PreparedMatch, Protocol, Rule, Source,
     Target, Timeouts, Value,
@@ -66,7 +68,7 @@ struct Translator<'a> {
     tls_policies: &'a TlsPolicies<'a>,
     services: Vec<Key>,
     /// The cost of the route's regular expressions so far.
-    spent: usize,
+    spent: RouteCost,
     kind: GatewayApiKind,
     namespace: &'a str,
     unresolved: Option<Problem>,
@@ -89,7 +91,7 @@ pub(super) fn translate(
         cache,
         tls_policies,
         services: Vec::new(),
-        spent: 0,
+        spent: RouteCost::default(),
         kind,
         namespace,
         unresolved: None,
@@ -178,6 +180,11 @@ impl Translator<'_> {
         }
         let (key, port) =
             (to.key(self.namespace), BackendPort { name: "".into(), number: to.port.unwrap_or(0) });
+        self.cache.reads.push(Dependency::Service(key.clone()));
+        if key.namespace != self.namespace {
+            self.cache.reads.push(Dependency::Grants(key.namespace.clone()));
+        }
+
         check_reference_grant(self.cluster, self.kind, self.namespace, "Service", &key)?;
         // An alias would bypass the ReferenceGrants and the BackendTLSPolicy of the Service that it names.
         let external_name =

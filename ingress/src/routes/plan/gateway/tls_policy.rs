@@ -1,6 +1,6 @@
 //! BackendTLSPolicy: which Service ports are reached over TLS, and with which trust.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use client::Key;
@@ -10,6 +10,7 @@ use crate::routes::cluster::{Cluster, GatewayApiKind, Kind};
 use crate::routes::objects::gateway::{GROUP, Reference, TlsPolicy};
 use crate::routes::objects::referenced::{MAX_DATA_BYTES, Referent};
 use crate::routes::plan::BuildCache;
+use crate::routes::plan::dependencies::Dependency;
 use crate::table::{BackendTls, TlsSettings};
 
 /// The CRD's limits.
@@ -38,12 +39,26 @@ struct Evaluated<'a> {
 }
 
 impl<'a> TlsPolicies<'a> {
-    pub(super) fn evaluate(cluster: &'a Cluster, cache: &mut BuildCache) -> Self {
+    /// Evaluates the policies for `backends`, each a Service's namespace and name, or all.
+    pub(super) fn evaluate(
+        cluster: &'a Cluster,
+        cache: &mut BuildCache,
+        backends: Option<&HashSet<(&str, &str)>>,
+    ) -> Self {
         let is_served = cluster.target(Kind::GatewayApi(GatewayApiKind::BackendTlsPolicy)).is_some();
         let mut policies =
             Self { is_unknown: is_served && cluster.tls_policies.is_none(), ..Self::default() };
-        for (index, (key, object)) in cluster.tls_policies.iter().flat_map(|store| store.by_age()).enumerate()
-        {
+
+        let mut selected = Vec::from_iter(cluster.tls_policies.iter().flat_map(|store| store.iter()));
+        if let Some(backends) = backends {
+            selected.retain(|(key, object)| {
+                let mut targets = object.body.spec.target_refs.iter();
+                targets.any(|target| backends.contains(&(&*key.namespace, &*target.name)))
+            });
+        }
+        selected.sort_by(|(_, one), (_, other)| one.created.cmp(&other.created));
+
+        for (index, (key, object)) in selected.into_iter().enumerate() {
             let (spec, generation) = (&object.body.spec, object.generation);
             let id = (Some(GatewayApiKind::BackendTlsPolicy), key.clone(), generation);
             let tls = cache.contain(id, |cache| client(cluster, cache, &key.namespace, spec));
@@ -68,9 +83,17 @@ impl<'a> TlsPolicies<'a> {
     }
 
     /// Records that routes of these Gateways use the Service.
-    pub(super) fn add_ancestors(&mut self, service: &Key, gateways: &BTreeSet<&'a Key>) {
+    pub(super) fn add_ancestors(
+        &mut self,
+        service: &Key,
+        gateways: &BTreeSet<&'a Key>,
+        reads: &mut Vec<Dependency>,
+    ) {
         if let Some(known) = self.ancestors.get_mut(service) {
-            known.extend(gateways.iter().take(MAX_ANCESTORS));
+            for &gateway in gateways.iter().take(MAX_ANCESTORS) {
+                known.insert(gateway);
+                reads.push(Dependency::Ancestor(service.clone(), gateway.clone()));
+            }
         }
     }
 

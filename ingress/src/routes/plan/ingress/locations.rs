@@ -13,6 +13,7 @@ use super::unmatched::slash_redirect;
 use crate::routes::objects::ingress::{HttpPath, PathType};
 use crate::routes::plan::BuildCache;
 use crate::routes::plan::nginx::from_pcre;
+use crate::routes::plan::patterns::RouteCost;
 use crate::table::{Anchoring, Block, Handler, Locations, PathStart, Pattern};
 
 /// What a location does with its requests.
@@ -136,7 +137,7 @@ impl<'a> LocationList<'a> {
                 self.hidden_root = Some(*index);
             }
 
-            let mut cost = 0;
+            let mut cost = RouteCost::default();
             self.add_expressions(&paths, |text, anchoring| {
                 cache.patterns.get(&from_pcre(text), anchoring, namespace, &mut cost).ok()
             });

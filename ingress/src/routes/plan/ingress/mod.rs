@@ -30,11 +30,13 @@ use self::servers::{Server, Servers};
 use self::sign_in::RuleNamespaces;
 use self::tls::IngressTls;
 use super::backends::Transport;
+use super::dependencies::{Dependency, Fact};
 use super::exclusive::Claim;
 use super::gateway::TlsListener;
+use super::patterns::RouteCost;
 use super::seniority::Seniority;
 use super::warnings::{Impact, Warnings};
-use super::{BuildCache, nginx};
+use super::{BuildCache, Scope, nginx};
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::Object;
 use crate::routes::objects::ingress::{self as spec, Class, HttpPath, Ingress, IngressStatus, PathType};
@@ -87,11 +89,11 @@ struct PathRoute<'a> {
 }
 
 /// The hosts that the served Ingresses name in their rules, as aliases and for TLS.
-pub(super) fn claims(cluster: &Cluster) -> Vec<Claim<'_>> {
+pub(super) fn claims<'a>(cluster: &'a Cluster, scope: &'a Scope) -> Vec<Claim<'a>> {
     let (classes, mut claims) = (Classes::of(cluster), Vec::new());
-    for (key, object) in cluster
-        .ingresses
-        .iter()
+    for (key, object) in scope
+        .select(None, &cluster.ingresses)
+        .into_iter()
         .filter(|(key, it)| classes.select(&it.body).is_some() && !cluster.is_template(key))
     {
         let Ingress { metadata, spec } = &object.body;
@@ -105,6 +107,7 @@ pub(super) fn claims(cluster: &Cluster) -> Vec<Claim<'_>> {
 
 pub(super) fn translate<'a>(
     cluster: &'a Cluster,
+    scope: &'a Scope,
     cache: &mut BuildCache,
     listeners: HashMap<&'a str, TlsListener<'a>>,
     hosts: Arc<HostOwners>,
@@ -112,11 +115,13 @@ pub(super) fn translate<'a>(
 ) -> Ingresses<'a> {
     let mut all = Ingresses { tls: IngressTls::new(listeners), hosts, warnings, ..Ingresses::default() };
     all.is_isolated = cache.settings.isolate_namespaces;
-    all.priorities = Priorities::of(cluster);
-    all.rule_namespaces = RuleNamespaces::of(cluster);
+    all.priorities = Priorities::of(cluster, scope);
+    all.rule_namespaces = RuleNamespaces::of(cluster, scope);
 
     let (classes, mut served) = (Classes::of(cluster), Vec::new());
-    for (key, object) in cluster.ingresses.by_age().into_iter().filter(|(key, _)| !cluster.is_template(key)) {
+    for (key, object) in
+        scope.by_age(None, &cluster.ingresses).into_iter().filter(|(key, _)| !cluster.is_template(key))
+    {
         let Some(class) = classes.select(&object.body) else {
             if let Some(message) =
                 classes::unserved(cluster, &object.body).filter(|_| object.status.addresses.is_empty())
@@ -125,6 +130,15 @@ pub(super) fn translate<'a>(
             }
             continue;
         };
+
+        let backends = object.body.paths().map(|(_, path)| &path.backend);
+        let services = backends.chain(object.body.spec.default_backend.as_deref()).flat_map(|it| &it.service);
+        cache
+            .reads
+            .extend(services.map(|service| Dependency::Service(Key::new(&*key.namespace, &*service.name))));
+        cache.reads.push(Dependency::Fact(Fact::Ingress));
+        cache.attribute(None, key);
+
         let is_canary = annotations::is_canary(&object.body.metadata);
         if !is_canary {
             all.servers.add(key, object, cache, &mut all.warnings);
@@ -166,6 +180,7 @@ pub(super) fn translate<'a>(
     all.report_hidden_roots();
     all.paths.append(&mut all.slash_redirects);
     all.tls.finish();
+    all.record_facts(cache);
     all
 }
 
@@ -200,6 +215,7 @@ impl<'a> Ingresses<'a> {
             &mut self.warnings,
         );
         self.has_nginx_defaults |= context.has_all_defaults;
+        cache.reads.extend(context.has_all_defaults.then_some(Dependency::Fact(Fact::NginxDefaults)));
         self.apply_traefik(cluster, &cache.settings, &mut context);
         self.confine_sign_in(&cache.settings, &mut context);
 
@@ -213,7 +229,7 @@ impl<'a> Ingresses<'a> {
         for host in hosts.iter().filter(|host| self.annotated_hosts.contains(*host)) {
             self.locations.entry((&key.namespace, host)).or_insert_with(|| LocationList::new(&context));
         }
-        let mut pattern_cost = 0;
+        let mut pattern_cost = RouteCost::default();
         self.add_host_redirects(&context, &hosts, taken);
         for rule in &rules {
             for path in &rule.http.paths {
@@ -320,7 +336,7 @@ impl<'a> Ingresses<'a> {
         context: &IngressContext<'a>,
         host: &'a str,
         path: &'a HttpPath,
-        cost: &mut usize,
+        cost: &mut RouteCost,
     ) -> Option<PathRoute<'a>> {
         let (owner, text) = (context.key, if path.path.is_empty() { "/" } else { &*path.path });
         let (at, literal) = (self.host_path(owner, host, path), paths::literal_start(text));
@@ -472,8 +488,25 @@ impl<'a> Ingresses<'a> {
         }
     }
 
-    /// Whether HTTP and HTTPS may have different routes.
-    pub(super) fn redirects(&self) -> bool {
+    /// Records which Ingresses decide the ports of the table, and their defaults.
+    fn record_facts(&self, cache: &mut BuildCache) {
+        let passthrough = self.passthrough.iter().map(|(_, handler)| (handler, Fact::Passthrough));
+        for (handler, fact) in self.redirecting().map(|handler| (handler, Fact::Redirect)).chain(passthrough)
+        {
+            let source = &handler.rule.source;
+            cache.depend(None, &Key::new(&*source.namespace, &*source.name), Dependency::Fact(fact));
+        }
+
+        for (.., key) in &self.tls.certificates {
+            cache.depend(None, key, Dependency::Fact(Fact::Certificate));
+        }
+        for key in &self.tls.needs_default {
+            cache.depend(None, key, Dependency::Fact(Fact::NeedsDefaultCertificate));
+        }
+    }
+
+    /// The handlers for which HTTP and HTTPS may have different routes.
+    pub(super) fn redirecting(&self) -> impl Iterator<Item = &Handler> {
         let defaults = self
             .fallbacks
             .iter()
@@ -485,7 +518,8 @@ impl<'a> Ingresses<'a> {
             .chain(defaults)
             .chain(self.locations.values().flat_map(LocationList::own_actions))
             .chain(self.unmatched.iter().map(|(_, action)| action))
-            .any(PathAction::depends_on_scheme)
+            .filter(|action| action.depends_on_scheme())
+            .map(|action| &action.handler)
     }
 
     /// Adds the routes of all Ingresses. `redirect_port` is the HTTPS port, given for the routes of plain HTTP.

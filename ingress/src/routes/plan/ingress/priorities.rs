@@ -8,6 +8,7 @@ use client::Key;
 use super::Classes;
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::ingress::{HttpPath, Ingress, PathType};
+use crate::routes::plan::Scope;
 
 /// Paths are compared by their first bytes only, which bounds a lookup and can only find more.
 const MAX_COMPARED_BYTES: usize = 128;
@@ -43,30 +44,32 @@ struct Ranked<'a> {
 }
 
 impl<'a> Priorities<'a> {
-    pub(super) fn of(cluster: &'a Cluster) -> Self {
+    pub(super) fn of(cluster: &'a Cluster, scope: &'a Scope) -> Self {
         let classes = Classes::of(cluster);
         let routers = || {
-            let all = cluster.ingresses.iter().map(|(key, object)| (key, &object.body));
+            let all =
+                scope.select(None, &cluster.ingresses).into_iter().map(|(key, object)| (key, &object.body));
             let served =
                 all.filter(|(key, ingress)| classes.select(ingress).is_some() && !cluster.is_template(key));
             served.map(|(key, ingress)| (key, ingress, Router::of(&ingress.metadata, true)))
         };
-        let guarded = cluster
-            .services
-            .iter()
-            .filter(|(_, service)| traefik::has_service_middlewares(&service.body.metadata));
-        let guarded = BTreeSet::from_iter(guarded.map(|(key, _)| (&*key.namespace, &*key.name)));
+        let is_guarded = |key: &Key, path: &HttpPath| {
+            let name = path.backend.service.as_ref().map(|service| &*service.name);
+            let service = name.and_then(|name| cluster.services.get(&Key::new(&*key.namespace, name)));
+            service.is_some_and(|service| traefik::has_service_middlewares(&service.body.metadata))
+        };
 
         let mut all = Self::default();
-        if guarded.is_empty()
-            && routers().all(|(.., router)| router.priority.is_none() && !router.has_middlewares)
-        {
+        if routers().all(|(key, ingress, router)| {
+            router.priority.is_none()
+                && !router.has_middlewares
+                && !ingress.paths().any(|(_, path)| is_guarded(key, path))
+        }) {
             return all;
         }
         for (key, ingress, router) in routers() {
             for (host, path) in ingress.paths() {
-                let service = path.backend.service.as_ref().map_or("", |service| &service.name);
-                let has_middlewares = router.has_middlewares || guarded.contains(&(&*key.namespace, service));
+                let has_middlewares = router.has_middlewares || is_guarded(key, path);
                 let is_explicit = router.priority.is_some();
                 all.add(
                     &router,

@@ -9,7 +9,7 @@ use super::context::IngressContext;
 use super::{Classes, Ingresses};
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::ingress::PathType;
-use crate::routes::plan::{Settings, isolation};
+use crate::routes::plan::{Scope, Settings, isolation};
 
 /// The longest path of a rule that is compared with an `auth-url`, which bounds a lookup.
 const MAX_PATH_BYTES: usize = 128;
@@ -19,18 +19,15 @@ const MAX_PATH_BYTES: usize = 128;
 pub(super) struct RuleNamespaces<'a>(HashMap<(&'a str, &'a str, bool), BTreeSet<&'a str>>);
 
 impl<'a> RuleNamespaces<'a> {
-    pub(super) fn of(cluster: &'a Cluster) -> Self {
+    pub(super) fn of(cluster: &'a Cluster, scope: &'a Scope) -> Self {
         let mut all = Self::default();
-        if cluster
-            .ingresses
-            .iter()
-            .all(|(_, object)| annotations::get(&object.body.metadata, "auth-url").is_none())
-        {
+        let ingresses = scope.select(None, &cluster.ingresses);
+        if ingresses.iter().all(|(_, object)| annotations::get(&object.body.metadata, "auth-url").is_none()) {
             return all;
         }
 
         let classes = Classes::of(cluster);
-        for (key, object) in cluster.ingresses.iter().filter(|(key, _)| !cluster.is_template(key)) {
+        for (key, object) in ingresses.into_iter().filter(|(key, _)| !cluster.is_template(key)) {
             if classes.select(&object.body).is_none() || annotations::is_canary(&object.body.metadata) {
                 continue;
             }

@@ -8,6 +8,7 @@ use client::Key;
 use super::context::IngressContext;
 use crate::routes::cluster::Cluster;
 use crate::routes::plan::backends::Unresolved;
+use crate::routes::plan::dependencies::Dependency;
 use crate::routes::plan::gateway::TlsListener;
 use crate::routes::plan::warnings::Warnings;
 use crate::routes::plan::{BuildCache, backends, nginx};
@@ -20,18 +21,16 @@ const MAX_SEARCHED: usize = 16;
 
 #[derive(Default)]
 pub(in crate::routes::plan) struct IngressTls<'a> {
-    /// The certificates, each with its host and namespace.
-    pub certificates: Vec<(Host, Certificate, &'a str)>,
-    /// The Secrets that were looked up, whether they exist or not.
-    pub secret_keys: BTreeSet<Key>,
-    /// Whether an Ingress with ingress-nginx's defaults has TLS, so that no handshake should fail.
-    pub needs_default: bool,
+    /// The certificates, each with its host and Ingress.
+    pub certificates: Vec<(Host, Certificate, &'a Key)>,
+    /// The Ingresses for which no handshake should fail, such as those with ingress-nginx's defaults and TLS.
+    pub needs_default: Vec<&'a Key>,
     /// The hosts that an entry of `spec.tls` names, with or without a valid Secret.
     named: HashSet<&'a str>,
     /// Each of `named` with each namespace that names it, if namespaces are isolated.
     named_by: Option<HashSet<(&'a str, &'a str)>>,
     /// Certificates that cover a host of their Ingress, for use if no object names that host.
-    implied: Vec<(String, Certificate, &'a str)>,
+    implied: Vec<(String, Certificate, &'a Key)>,
     /// The hosts that ingress-nginx serves over TLS merely because their Ingress has `spec.tls`.
     unnamed: Vec<&'a str>,
     /// For each host, the Ingress and the name of its Secret.
@@ -59,18 +58,18 @@ impl<'a> IngressTls<'a> {
 
     /// Adds what holds for the hosts that no object has named.
     pub(super) fn finish(&mut self) {
-        for (host, certificate, namespace) in std::mem::take(&mut self.implied) {
+        for (host, certificate, key) in std::mem::take(&mut self.implied) {
             let is_named = match (&self.named_by, host.split_once('.')) {
                 // Another namespace's wildcard must not take a host's certificate away.
                 (Some(named_by), Some((_, parent))) => {
                     self.named.contains(&*host)
                         || self.listeners.contains_key(&*host)
-                        || named_by.contains(&(&*format!("*.{parent}"), namespace))
+                        || named_by.contains(&(&*format!("*.{parent}"), &*key.namespace))
                 }
                 _ => self.covers(&host),
             };
             if !is_named {
-                self.certificates.push((Host::ingress(&host), certificate, namespace));
+                self.certificates.push((Host::ingress(&host), certificate, key));
             }
         }
         self.named.extend(self.unnamed.drain(..));
@@ -87,7 +86,7 @@ impl<'a> IngressTls<'a> {
             hosts.clone().filter(|_| context.settings.hosts.redirects_www).filter_map(nginx::www_twin);
         for host in hosts.chain(nginx::aliases(&ingress.metadata)).map(str::to_owned).chain(twins) {
             if let Some(certificate) = offered.iter().find(|offer| offer.covers(&host) && is_own(&host)) {
-                self.implied.push((host, certificate.clone(), &key.namespace));
+                self.implied.push((host, certificate.clone(), key));
             }
         }
     }
@@ -103,14 +102,18 @@ impl<'a> IngressTls<'a> {
     ) {
         let IngressContext { key, ingress, .. } = *context;
         let mut warn = |reason, message| warnings.add(None, key, reason, message);
-        let BuildCache { settings, references, .. } = cache;
+        let BuildCache { settings, references, reads, .. } = cache;
+        let names = ingress.spec.tls.iter().map(|tls| &*tls.secret_name).filter(|name| !name.is_empty());
+        reads.extend(names.map(|name| Dependency::Secret(Key::new(&*key.namespace, name))));
+
         let mut read = |secret| match context.has_all_defaults {
             true => references.certificate_of_any_type(cluster, secret),
             false => backends::certificate(cluster, secret),
         };
         let has_default = settings.default_certificate.is_some();
-        self.needs_default |=
-            context.has_all_defaults || context.has_nginx_defaults && !ingress.spec.tls.is_empty();
+        if context.has_all_defaults || context.has_nginx_defaults && !ingress.spec.tls.is_empty() {
+            self.needs_default.push(key);
+        }
         let secrets = ingress
             .spec
             .tls
@@ -156,7 +159,7 @@ impl<'a> IngressTls<'a> {
                 continue;
             }
             let secret = Key::new(&*key.namespace, &*tls.secret_name);
-            self.secret_keys.insert(secret.clone());
+            reads.push(Dependency::Certificate(secret.clone()));
             let certificate = match read(secret) {
                 Ok(certificate) => certificate,
                 Err(error) => {
@@ -181,7 +184,7 @@ impl<'a> IngressTls<'a> {
                 }
                 // Such a certificate serves no other namespace's hosts, so it conflicts with none.
                 if host.is_empty() && settings.isolate_namespaces {
-                    self.certificates.push((Host::Any, certificate.clone(), &key.namespace));
+                    self.certificates.push((Host::Any, certificate.clone(), key));
                     continue;
                 }
                 if let Some(older) = self.listeners.get(host).filter(|listener| listener.created < created) {
@@ -196,7 +199,7 @@ impl<'a> IngressTls<'a> {
                 let (owner, secret) = *self.secrets.entry(host).or_insert((key, &tls.secret_name));
                 // One Ingress may offer a host certificates of several key types.
                 if owner == key {
-                    self.certificates.push((Host::ingress(host), certificate.clone(), &key.namespace));
+                    self.certificates.push((Host::ingress(host), certificate.clone(), key));
                 } else if owner.namespace != key.namespace || *secret != *tls.secret_name {
                     let message = format!("host {host:?} has the certificate of the older Ingress {owner}");
                     warn("CertificateConflict", message);

@@ -63,7 +63,7 @@ impl<'a> Ingresses<'a> {
         if settings.enforce_traefik_annotations {
             context.schemes = schemes;
             // Traefik has a certificate for every host.
-            self.tls.needs_default |= schemes == Schemes::Https;
+            self.tls.needs_default.extend((schemes == Schemes::Https).then_some(key));
         } else {
             // Even a redirect would close a site behind a proxy that ends TLS.
             let scheme = if schemes == Schemes::Https { "HTTPS" } else { "HTTP" };

@@ -29,8 +29,12 @@ impl Translator<'_> {
         let value = match (self.text("canary-by-header-value"), self.text("canary-by-header-pattern")) {
             (Some(value), _) => Some(Value::Exact(value.to_owned())),
             (None, Some(expression)) => {
-                let pattern =
-                    self.cache.patterns.get(expression, Anchoring::Anywhere, &self.key.namespace, &mut 0);
+                let pattern = self.cache.patterns.get(
+                    expression,
+                    Anchoring::Anywhere,
+                    &self.key.namespace,
+                    &mut Default::default(),
+                );
                 Some(Value::Regex(pattern.map_err(|error| format!("canary-by-header-pattern: {error}"))?))
             }
             (None, None) => None,

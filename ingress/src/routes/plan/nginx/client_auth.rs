@@ -44,8 +44,12 @@ impl Translator<'_> {
 
     fn subject(&mut self) -> Result<Option<Pattern>, String> {
         let Some(text) = self.parse("auth-tls-match-cn", subject_pattern)? else { return Ok(None) };
-        let pattern =
-            self.cache.patterns.get(&from_pcre(text), Anchoring::Anywhere, &self.key.namespace, &mut 0);
+        let pattern = self.cache.patterns.get(
+            &from_pcre(text),
+            Anchoring::Anywhere,
+            &self.key.namespace,
+            &mut Default::default(),
+        );
         pattern.map(Some).map_err(|error| format!("auth-tls-match-cn: {error}"))
     }
 

@@ -21,6 +21,7 @@ pub(super) use self::client_auth::CLIENT_AUTH_ANNOTATIONS;
 pub(super) use self::redirects::{HostSettings, aliases, www_twin};
 use super::BuildCache;
 use super::backends::Transport;
+use super::patterns::RouteCost;
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::referenced::{ALL_KEYS, Content, Referent};
 use crate::table::{Anchoring, Block, Policy, Template};
@@ -62,7 +63,7 @@ type Step<'a> = fn(&mut Translator<'a>) -> Result<(), String>;
 impl BuildCache {
     /// Translates a snippet. Its regular expressions count towards the namespace's budget.
     pub(super) fn snippet(&mut self, text: &str, context: Context, namespace: &str) -> Result<Block, String> {
-        let mut cost = 0;
+        let mut cost = RouteCost::default();
         let mut compile =
             |text: &str| self.patterns.get(&from_pcre(text), Anchoring::Anywhere, namespace, &mut cost).ok();
         snippet::parse(text, context, &mut compile).map(|(block, _)| block)

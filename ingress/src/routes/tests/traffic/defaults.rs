@@ -57,7 +57,7 @@ async fn a_certificate_is_chosen_by_its_own_names() {
         });
         assert_eq!(served, ["one", "one", "wild", "default"]);
         assert_eq!(
-            report.expiries,
+            Vec::from_iter(report.expiries),
             ["default", "one", "wild"].map(|name| (["app", name].map(str::to_owned), 1_893_456_000))
         );
     }
