@@ -206,6 +206,11 @@ impl Scheme {
         self.custom.read().all().map(|custom| custom.resource.clone()).collect()
     }
 
+    /// The custom resources as [`Self::change_custom`] takes them.
+    pub(crate) fn served_custom(&self) -> Vec<Custom> {
+        self.custom.read().all().cloned().collect()
+    }
+
     /// The number of [`Self::custom`] resources.
     pub(crate) fn custom_count(&self) -> usize {
         self.custom.read().count()

@@ -72,6 +72,11 @@ struct Served {
 }
 
 impl Catalog {
+    /// An empty catalog whose first changes retire the resources that are `served`, as after a panic of the controller.
+    pub(super) fn replacing(served: Vec<Custom>) -> Self {
+        Self { changes: Changes { retired: served, ..Changes::default() }, ..Self::default() }
+    }
+
     /// Catches up with the CRDs that may have changed: their names, and their objects unless they are gone.
     pub(super) fn observe(&mut self, changed: impl IntoIterator<Item = (Box<str>, Option<Arc<Object>>)>) {
         for (name, object) in changed {
@@ -316,6 +321,22 @@ mod tests {
         assert_eq!(kinds(&changes.added), pears(4));
         assert_eq!(changes.redefined, [Box::from("pears.example.com")]);
         assert!(changes.removed.is_empty());
+    }
+
+    #[test]
+    fn a_restarted_controller_leaves_nothing_of_its_predecessor_served() {
+        let mut cluster = Cluster::default();
+        cluster.apply("apples", "Apple");
+        cluster.apply("pears", "Pear");
+        cluster.settle();
+        cluster.serve();
+
+        cluster.catalog = Catalog::replacing(cluster.served.clone());
+        cluster.stored.remove("apples.example.com");
+        cluster.apply("pears", "Pear");
+        cluster.settle();
+
+        assert_eq!(cluster.kinds(), [("pears".to_owned(), "Pear".to_owned(), 4)]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ async fn watch(client: &Loopback, cache: &Cache, known: &Check) {
     let api_services = client.cache(autoregister::GROUP, "apiservices", RETRY_INTERVAL).await;
     let mut registration = Registration::new(&api_services);
     let mut changes = ChangedKeys::new(cache);
-    let mut catalog = Catalog::default();
+    let mut catalog = Catalog::replacing(client.scheme.served_custom());
     let mut retries = Retries::default();
     loop {
         // First, so that the CRD of each APIService that another server has created is observed too.
