@@ -11,11 +11,14 @@ use api::Resource;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use proto::kv::KeyValue;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::cache::Cache;
 use super::cacher::Cacher;
 use super::delegator::STORE_PAGES;
-use super::kv::KvError;
+use super::kv::{Kv, KvError};
 use super::object::Object;
 use crate::error::Error;
 use crate::offload;
@@ -138,14 +141,11 @@ impl Cacher {
         let reads: Vec<_> = missing
             .iter()
             .map(|(object, elided)| {
-                self.read_record(format!("{}{}", cache.prefix, object.key()), elided.revision, revision)
+                let key = format!("{}{}", cache.prefix, object.key());
+                read_record(self.kv.clone(), key, elided.revision, revision)
             })
             .collect();
-        let records = offload::io(async {
-            let _permit = STORE_PAGES.acquire().await;
-            try_join_all(reads).await
-        })
-        .await?;
+        let records = offload::io(spawn_with_permit(&STORE_PAGES, try_join_all(reads))).await??;
 
         for ((object, elided), record) in missing.into_iter().zip(records) {
             offload::io(cache.fetch_key(&record, Duration::MAX)).await;
@@ -164,17 +164,34 @@ impl Cacher {
         }
         Ok(())
     }
+}
 
-    /// Reads the record that was written at `written`, and was still current at `revision` if that is later.
-    async fn read_record(&self, key: String, written: i64, revision: i64) -> Result<KeyValue, KvError> {
-        let read = |revision| self.kv.range(key.as_bytes(), b"", 0, revision);
-        let mut response = match read(written.max(revision)).await {
-            // A compaction leaves the newest value of each key.
-            Err(KvError::Compacted) => read(0).await?,
-            response => response?,
-        };
-        response.kvs.pop().filter(|record| record.mod_revision == written).ok_or(KvError::Compacted)
-    }
+/// Runs `work` under a permit, in a task that ends when the caller is dropped.
+///
+/// A watch is not polled while its client reads nothing, and must not hold a permit meanwhile.
+async fn spawn_with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Error> {
+    let limited = async move {
+        let _permit = permits.acquire().await;
+        work.await
+    };
+
+    let mut task = JoinSet::new();
+    task.spawn(limited.in_current_span());
+    task.join_next().await.expect("the set has one task").map_err(Error::internal)
+}
+
+/// Reads the record that was written at `written`, and was still current at `revision` if that is later.
+async fn read_record(kv: Kv, key: String, written: i64, revision: i64) -> Result<KeyValue, KvError> {
+    let read = |revision| kv.range(key.as_bytes(), b"", 0, revision);
+    let mut response = match read(written.max(revision)).await {
+        // A compaction leaves the newest value of each key.
+        Err(KvError::Compacted) => read(0).await?,
+        response => response?,
+    };
+    response.kvs.pop().filter(|record| record.mod_revision == written).ok_or(KvError::Compacted)
 }
 
 #[cfg(test)]
@@ -218,5 +235,18 @@ mod tests {
         assert_eq!(data("kube-system", "large"), Some(1 << 20));
         assert_eq!(data("b", "large19"), Some(1 << 20));
         assert!(cache.get("b", "large0").is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_is_no_longer_polled_releases_its_permit() {
+        static PERMITS: Semaphore = Semaphore::const_new(1);
+        let second = Duration::from_secs(1);
+        let mut stalled = Box::pin(spawn_with_permit(&PERMITS, tokio::time::sleep(second * 2)));
+        assert!(tokio::time::timeout(second, &mut stalled).await.is_err());
+        assert_eq!(PERMITS.available_permits(), 0);
+
+        tokio::time::sleep(second * 2).await;
+        assert_eq!(PERMITS.available_permits(), 1);
+        assert!(stalled.await.is_ok());
     }
 }
