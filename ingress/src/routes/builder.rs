@@ -82,6 +82,7 @@ impl Builder {
         let (started, mut state) = (Instant::now(), shared.state.lock());
         state.is_served = false;
         if !shared.watch(&mut state, client, drain) {
+            state.served_ports = None;
             return false;
         }
 
@@ -91,7 +92,7 @@ impl Builder {
 
         let may_wait = started < *self.startup_deadline.get_or_insert(started + FIRST_FETCH_TIMEOUT);
         let awaits_referents = may_wait && self.fetchers.are_pending(&state);
-        let State { cluster, plan, is_served, unpublished, .. } = &mut *state;
+        let State { cluster, plan, is_served, served_ports, unpublished, .. } = &mut *state;
         let awaits_pods = may_wait
             && cluster.role != Role::Controller
             && !plan.report.ports.is_empty()
@@ -115,6 +116,7 @@ impl Builder {
         }
         debug!(ports = ?plan.report.ports, is_whole = changes.is_whole, took = ?started.elapsed(), "replaced the routing table");
         *is_served = true;
+        *served_ports = Some(plan.report.ports.clone());
         true
     }
 }

@@ -230,7 +230,7 @@ impl Controller {
             let state = self.shared.state.lock();
             // Ports of the table that the server has yet to try are not withdrawn.
             let is_tried = |port: &u16| replica.bound.contains(port) || replica.errors.contains_key(port);
-            let is_settled = state.report().is_some_and(|report| report.ports.iter().all(is_tried));
+            let is_settled = state.served_ports.as_ref().is_some_and(|ports| ports.iter().all(is_tried));
             if is_settled && !state.is_restored() {
                 self.occupancy.lock().reserve(&state.cluster, replica);
                 exposure::own_slices(&state.cluster, replica)

@@ -44,6 +44,8 @@ pub(super) struct State {
     pub plan: Plan,
     /// Whether the plan's table is served. It is not before the first, and while lists or copies are awaited.
     pub is_served: bool,
+    /// The ports of the served table, also while a newer one awaits copies. `None` while lists are awaited.
+    pub served_ports: Option<Vec<u16>>,
     pub unpublished: Unpublished,
     /// Whether every kind had been listed when the report was made.
     pub is_complete: bool,
@@ -145,7 +147,7 @@ impl State {
     /// Applies an event of a watch or a journal to the cluster, and to what is derived from it between two builds.
     /// Returns whether it calls for a build, and what it has invalidated.
     pub(super) fn apply(&mut self, kind: Kind, event: &ReflectorEvent) -> (bool, Invalidated) {
-        let Self { cluster, cache, watches, plan, is_served, unpublished, .. } = self;
+        let Self { cluster, cache, watches, plan, is_served, served_ports, unpublished, .. } = self;
         let choice = (kind == Kind::NodeList).then(|| cluster.node_choice().cloned());
         let invalidated = cluster.apply(kind, event);
 
@@ -155,6 +157,7 @@ impl State {
             // Nothing is published until the Nodes are listed again.
             nodes.drain.begin();
             *is_served = false;
+            *served_ports = None;
         }
 
         match &invalidated {

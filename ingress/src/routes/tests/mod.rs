@@ -1,5 +1,6 @@
 //! Objects in; routes, warnings and writes out.
 
+mod builder;
 mod convergence;
 mod copies;
 mod dedicated;

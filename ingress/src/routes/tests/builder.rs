@@ -1,0 +1,121 @@
+//! The builder's loop, at an API server whose lists are empty.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::transport::{EventStream, Transport, Write};
+use client::{Client, Error, ListOptions, Page, Raw, Target, WriteOptions};
+use futures_util::future::{BoxFuture, ok, pending};
+use futures_util::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
+use process::Drain;
+use process::health::Health;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{Ports, RawEvent, RawKind, ReflectorEvent, kind_of};
+use crate::routes::Controller;
+use crate::routes::builder::Builder;
+use crate::routes::options::Role;
+use crate::routes::publish::exposure::Replica;
+use crate::serve::{Options, Server};
+
+#[derive(Debug, Default)]
+struct ApiServer {
+    /// The names of the objects that were written.
+    written: Mutex<Vec<String>>,
+}
+
+impl Transport for ApiServer {
+    fn get(&self, _: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
+        pending().boxed()
+    }
+
+    fn list(&self, _: &Target, _: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
+        ok(Page { resource_version: "1".to_owned(), ..Page::default() }).boxed()
+    }
+
+    fn watch(&self, _: &Target, _: &ListOptions) -> BoxFuture<'static, Result<EventStream, Error>> {
+        ok(stream::pending().boxed()).boxed()
+    }
+
+    fn write(
+        &self,
+        target: &Target,
+        _: Write,
+        _: &WriteOptions<'_>,
+    ) -> BoxFuture<'static, Result<Raw, Error>> {
+        self.written.lock().push(target.name.clone());
+        ok(Raw::from("{}")).boxed()
+    }
+
+    fn document(&self, _: &str, _: &str) -> BoxFuture<'static, Result<Raw, Error>> {
+        pending().boxed()
+    }
+}
+
+/// Applies an object as its watch would, and lets the builder run.
+async fn add(controller: &Controller, object: &Value) {
+    let event = RawEvent { kind: RawKind::Added, object: object.to_string().into() };
+    controller.shared.apply(kind_of(object), &ReflectorEvent::Changed(event));
+    sleep(Duration::from_millis(100)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_replica_withdraws_also_while_a_table_awaits_a_copy() {
+    let api_server = Arc::new(ApiServer::default());
+    let drain = Drain::new();
+    let log = Box::new(std::io::sink());
+    let controller = Controller {
+        shared: Arc::default(),
+        occupancy: Arc::default(),
+        client: Client::over(api_server.clone()).unwrap(),
+        server: Server::start_with(Options::default(), &Default::default(), log, &drain).unwrap(),
+        drain,
+    };
+    controller.shared.state.lock().cluster.role = Role::Proxy;
+    let ports = Ports { http: 0, https: 443, gateway: Vec::new(), dedicated: None };
+    let builder = Builder::new(controller.clone(), ports);
+
+    let scenario = async {
+        sleep(Duration::from_millis(100)).await;
+        let crd = json!({
+            "kind": "CRD", "metadata": {"name": "gatewayclasses"},
+            "spec": {"versions": [{"name": "v1", "served": true}]},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]},
+        });
+        add(&controller, &crd).await;
+
+        for (yaml, is_served) in [
+            ("{kind: IngressClass, metadata: {name: ours}, spec: {controller: windlass.dev/ingress}}", true),
+            // This starts the watches that an Ingress needs.
+            (
+                "{kind: GatewayClass, metadata: {name: ours}, spec: {controllerName: windlass.dev/ingress}}",
+                true,
+            ),
+            (
+                "{kind: Ingress, metadata: {namespace: app, name: web},
+                  spec: {ingressClassName: ours, tls: [{hosts: [a.test], secretName: missing}]}}",
+                false,
+            ),
+        ] {
+            add(&controller, &api::yaml::documents(&format!("---\n{yaml}")).unwrap()[0]).await;
+            assert_eq!(controller.shared.state.lock().is_served, is_served, "{yaml}");
+        }
+
+        let mut replica = Replica {
+            node: "edge".to_owned(),
+            addresses: vec![[192, 0, 2, 1].into()],
+            bound: vec![80],
+            is_stopping: true,
+            ..Replica::default()
+        };
+        assert!(controller.publish(&mut replica).await);
+    };
+    tokio::select! {
+        () = builder.run(Health::new().check("table")) => unreachable!(),
+        () = scenario => {}
+    }
+
+    assert_eq!(*api_server.written.lock(), ["edge-ipv4"]);
+}
