@@ -94,7 +94,7 @@ impl Sighting {
         Self { revision, expires: Instant::now() + LEASE_DURATION, is_extended: false }
     }
 
-    /// Records the result of a read that began at `started`.
+    /// Records the result of a read that was first attempted at `started`.
     fn update(&mut self, revision: u64, started: Instant) {
         if revision != self.revision {
             *self = Self::new(revision);
@@ -110,9 +110,12 @@ impl Sighting {
 async fn run_election(client: &Client, name: &str, holds: watch::Sender<bool>) -> Result<()> {
     let seen = watch::Sender::new(Sighting::new(0));
     let compete = async {
+        let mut first_attempt = None;
         loop {
-            match timeout(REQUEST_TIMEOUT, renew(client, name, &seen)).await {
+            let started = *first_attempt.get_or_insert_with(Instant::now);
+            match timeout(REQUEST_TIMEOUT, renew(client, name, &seen, started)).await {
                 Ok(Ok(now)) => {
+                    first_attempt = None;
                     if holds.send_if_modified(|before| std::mem::replace(before, now) != now) {
                         info!(holds = now, "this host has acquired or lost the virtual IP");
                     }
@@ -196,9 +199,13 @@ async fn hold(
     }
 }
 
-/// Renews or takes the Lease if it may.
-async fn renew(client: &Client, name: &str, seen: &watch::Sender<Sighting>) -> Result<bool, client::Error> {
-    let started = Instant::now();
+/// Renews or takes the Lease if it may. `started` is the time of the first attempt since the last response.
+async fn renew(
+    client: &Client,
+    name: &str,
+    seen: &watch::Sender<Sighting>,
+    started: Instant,
+) -> Result<bool, client::Error> {
     let leases = client.api::<Lease>();
     let spec = Some(LeaseSpec {
         holder_identity: Some(name.to_owned()),
@@ -231,7 +238,7 @@ mod tests {
 
     use client::transport::{EventStream, Transport, Write};
     use client::{Error, Page, Raw, RawEvent, RawKind, WriteOptions};
-    use futures_util::future::{BoxFuture, ok, pending};
+    use futures_util::future::{BoxFuture, err, ok, pending};
     use futures_util::{FutureExt, StreamExt, stream};
     use serde_json::json;
     use tokio::time::sleep_until;
@@ -245,6 +252,8 @@ mod tests {
         renewals: Vec<u64>,
         /// Reads wait while the store has no leader.
         election: Range<u64>,
+        /// Reads fail during the election, instead of waiting.
+        fails_reads: bool,
         has_watches: bool,
         reads: Arc<AtomicU32>,
     }
@@ -266,6 +275,11 @@ mod tests {
     impl Transport for Server {
         fn get(&self, _: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
             self.reads.fetch_add(1, Ordering::Relaxed);
+            if self.fails_reads && self.election.contains(&self.now()) {
+                let status = serde_json::from_value(json!({"code": 503})).unwrap();
+                return err(Error::Api(status)).boxed();
+            }
+
             let time = if self.election.contains(&self.now()) { self.election.end } else { self.now() };
             self.clone().lease_at(time).map(Ok).boxed()
         }
@@ -309,8 +323,14 @@ mod tests {
             ("the watch has stalled", None, 0..0, false, 4400..4870),
         ] {
             let renewals = (200..=2900).step_by(300).chain(late_renewal).collect();
-            let server =
-                Server { start: Instant::now(), renewals, election, has_watches, reads: Arc::default() };
+            let server = Server {
+                start: Instant::now(),
+                renewals,
+                election,
+                fails_reads: false,
+                has_watches,
+                reads: Arc::default(),
+            };
             let client = Client::over(Arc::new(server.clone())).unwrap();
             let (holds, mut held) = watch::channel(false);
 
@@ -321,5 +341,22 @@ mod tests {
             assert!(takeover.contains(&server.now()), "{case}: {}", server.now());
             assert!(!has_watches || server.reads.load(Ordering::Relaxed) < 8, "{case}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_live_holder_keeps_the_lease_across_an_election_that_fails_reads() {
+        let server = Server {
+            start: Instant::now(),
+            renewals: (200..=2900).step_by(300).chain((5100..9000).step_by(300)).collect(),
+            election: 2950..4900,
+            fails_reads: true,
+            has_watches: true,
+            reads: Arc::default(),
+        };
+        let client = Client::over(Arc::new(server)).unwrap();
+        let (holds, held) = watch::channel(false);
+
+        timeout(Duration::from_secs(9), run_election(&client, "own", holds)).await.unwrap_err();
+        assert!(!held.borrow().has_changed());
     }
 }
