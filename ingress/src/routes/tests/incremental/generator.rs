@@ -43,7 +43,7 @@ impl Generator {
         let (kind, name, mut object) = match self.random.random_range(0..40) {
             0..13 => ("Ingress", self.name("i", 4), self.ingress()),
             13..20 => (
-                self.pick(&["HTTPRoute", "HTTPRoute", "GRPCRoute", "TLSRoute"]),
+                self.pick(&["HTTPRoute", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"]),
                 self.name("r", 2),
                 self.route(),
             ),
@@ -127,6 +127,8 @@ impl Generator {
             let choices = [
                 vec![("auth-url", format!("https://{}/auth", self.host()))],
                 vec![("auth-url", format!("http://v0.{namespace}.svc/auth"))],
+                vec![("auth-url", format!("https://{}/auth", self.host().to_uppercase()))],
+                vec![("auth-url", "https://$host/auth".to_owned())],
                 vec![("auth-tls-secret", self.name("s", 2))],
                 vec![("auth-type", "basic".to_owned()), ("auth-secret", self.name("s", 2))],
                 vec![("allowlist-source-range", "10.0.0.0/8".to_owned())],
@@ -151,21 +153,29 @@ impl Generator {
     fn route(&mut self) -> Value {
         let parents = self.some(|own| {
             let kind = own.pick(&["Gateway", "Gateway", "Gateway", "Gateway", "ListenerSet"]);
-            json!({"kind": kind, "namespace": own.pick(&NAMESPACES), "name": "gw"})
+            let section = own.pick(&[None, None, Some("l0"), Some("l1")]);
+            json!({"kind": kind, "namespace": own.pick(&NAMESPACES), "name": "gw", "sectionName": section})
         });
         let hostnames =
             if self.random.random_bool(0.2) { json!([]) } else { self.some(|own| json!(own.host())) };
         let backend = json!({"namespace": self.pick(&NAMESPACES), "name": self.name("v", 2), "port": 80});
-        json!({"spec": {"parentRefs": parents, "hostnames": hostnames, "rules": [{"backendRefs": [backend]}]}})
+        let mut rule = json!({"backendRefs": [backend]});
+        if self.random.random_bool(0.2) {
+            let mirror = json!({"namespace": self.pick(&NAMESPACES), "name": self.name("v", 2), "port": 80});
+            rule["filters"] = json!([{"type": "RequestMirror", "requestMirror": {"backendRef": mirror}}]);
+        }
+        json!({"spec": {"parentRefs": parents, "hostnames": hostnames, "rules": [rule]}})
     }
 
     fn gateway(&mut self) -> Value {
+        let mut names = ["l0", "l1"].into_iter();
         let listeners = self.some(|own| {
             let secret = json!({"namespace": own.pick(&NAMESPACES), "name": own.name("s", 2)});
             let mut listener = own.pick(&[
                 json!({"protocol": "HTTP", "port": 80}),
                 json!({"protocol": "HTTP", "port": 80}),
                 json!({"protocol": "HTTP", "port": 8080}),
+                json!({"protocol": "TCP", "port": 8080}),
                 json!({"protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [secret]}}),
                 json!({"protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "s0"}]}}),
                 json!({"protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "s1"}]}}),
@@ -173,7 +183,7 @@ impl Generator {
             ]);
             let hostnames = [own.host(), own.host(), "*.x.test".to_owned(), String::new()];
             let from = own.pick(&["All", "All", "Same", "Selector"]);
-            listener["name"] = json!(own.name("l", 100));
+            listener["name"] = json!(names.next());
             listener["hostname"] = json!(own.pick(&hostnames));
             listener["allowedRoutes"] =
                 json!({"namespaces": {"from": from, "selector": {"matchLabels": {"edge": "true"}}}});
