@@ -35,7 +35,7 @@ pub(super) async fn install(peer: &Peer, crds: &[Value]) -> Result<f64> {
     let client = servers.rest_client()?;
     let target = Target::of::<CustomResourceDefinition>();
     let cpu_seconds = || servers.cpu_seconds();
-    rest(cpu_seconds).await?;
+    rest(cpu_seconds, ESTABLISH_TIMEOUT).await?;
 
     let before = cpu_seconds()?;
     for crd in crds {
@@ -45,7 +45,7 @@ pub(super) async fn install(peer: &Peer, crds: &[Value]) -> Result<f64> {
     // A list is itself costly, so it follows the measurement. It is repeated only if that ended too soon.
     let deadline = Instant::now() + ESTABLISH_TIMEOUT;
     loop {
-        rest(cpu_seconds).await?;
+        rest(cpu_seconds, ESTABLISH_TIMEOUT).await?;
         let used = cpu_seconds()? - before;
         if objects::list::<Summary>(&client, &target, "").await?.iter().all(|crd| crd.is("Established")) {
             return Ok(used);

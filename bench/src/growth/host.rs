@@ -28,6 +28,8 @@ const SERVICES: [&str; 9] = [
 const REST_WINDOW: Duration = Duration::from_secs(1);
 const REST_CPU: f64 = 0.03;
 const MAX_REST_WAIT: Duration = Duration::from_secs(20);
+/// The work that filling the cluster leaves behind is no part of what one more object costs.
+const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(90);
 
 pub(super) struct Host {
     pub(super) client: Client,
@@ -70,12 +72,12 @@ impl Host {
         let served = Discovery::read(&self.client).await?;
         let objects = indexes.map(|index| template.instance(&served, index));
         create_all(&self.client, objects.collect::<Result<Vec<_>>>()?).await?;
-        self.rest().await
+        rest(|| Ok(self.cpu_seconds()?.total()), MAX_BACKLOG_WAIT).await
     }
 
     /// Waits until the processes are at rest. If they stay busy, that counts towards what is measured.
     pub(super) async fn rest(&self) -> Result<()> {
-        rest(|| Ok(self.cpu_seconds()?.total())).await
+        rest(|| Ok(self.cpu_seconds()?.total()), MAX_REST_WAIT).await
     }
 
     /// The CPU time of the services, with that of their children that have exited, such as nft.
@@ -110,16 +112,16 @@ impl Usage {
     }
 }
 
-/// Waits until a total of CPU seconds has nearly stopped growing, or for [`MAX_REST_WAIT`].
-pub(super) async fn rest(cpu_seconds: impl Fn() -> Result<f64>) -> Result<()> {
+/// Waits until a total of CPU seconds has nearly stopped growing, or until the timeout.
+pub(super) async fn rest(cpu_seconds: impl Fn() -> Result<f64>, timeout: Duration) -> Result<()> {
     let started_at = Instant::now();
-    while started_at.elapsed() < MAX_REST_WAIT {
+    while started_at.elapsed() < timeout {
         let before = cpu_seconds()?;
         sleep(REST_WINDOW).await;
         if cpu_seconds()? - before <= REST_CPU {
             return Ok(());
         }
     }
-    eprintln!("not at rest after {MAX_REST_WAIT:?}");
+    eprintln!("not at rest after {timeout:?}");
     Ok(())
 }
