@@ -423,7 +423,9 @@ impl Plan {
                 holdings.entry(namespace.clone()).or_default().insert(host.clone());
             }
             (Dependency::Holding(namespace, host), false) => {
-                if holdings.get_mut(namespace).is_some_and(|hosts| hosts.remove(host) && hosts.is_empty()) {
+                let was_last =
+                    holdings.get_mut(namespace).is_some_and(|hosts| hosts.remove(host) && hosts.is_empty());
+                if was_last {
                     holdings.remove(namespace);
                 }
             }
