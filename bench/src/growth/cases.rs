@@ -22,6 +22,8 @@ pub(super) struct Cases {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Case {
+    /// Tells a further case of the same kinds from the first.
+    name: Option<String>,
     #[serde(default)]
     pub(super) setup: Vec<Template>,
     pub(super) added: Template,
@@ -74,9 +76,10 @@ impl Cases {
 
 impl Case {
     pub(super) fn name(&self) -> String {
-        match &self.among {
-            Some(among) => format!("{} beside {}", self.added.kind(), among.kind()),
-            None => self.added.kind().to_owned(),
+        match (&self.name, &self.among) {
+            (Some(name), _) => name.clone(),
+            (None, Some(among)) => format!("{} beside {}", self.added.kind(), among.kind()),
+            (None, None) => self.added.kind().to_owned(),
         }
     }
 

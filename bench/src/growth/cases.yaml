@@ -3,6 +3,7 @@
 # `added` is the object whose cost is measured, and `among` are those that fill the cluster; by default, the same.
 # `setup` is created once. An object without a name gets one. In each string, INDEX is the object's number, and OCTETS is
 # that number as two octets of an address. PEM_CERTIFICATE, PEM_KEY, PEM_REQUEST and DER_REQUEST are generated.
+# A further case of the same kinds needs a `name`.
 parts:
   template: &template
     metadata: {labels: {app: app-INDEX}}
@@ -58,6 +59,12 @@ parts:
   tlsSecret: &tlsSecret
     apiVersion: v1
     kind: Secret
+    type: kubernetes.io/tls
+    stringData: {tls.crt: PEM_CERTIFICATE, tls.key: PEM_KEY}
+  wildcardSecret: &wildcardSecret
+    apiVersion: v1
+    kind: Secret
+    metadata: {name: wildcard}
     type: kubernetes.io/tls
     stringData: {tls.crt: PEM_CERTIFICATE, tls.key: PEM_KEY}
   crd: &crd
@@ -161,6 +168,34 @@ cases:
 - added: *service
 - added: *policy
 - {setup: [*backend], added: *ingress}
+- name: Ingress with a shared wildcard certificate
+  setup: [*backend, *wildcardSecret]
+  added:
+    apiVersion: networking.k8s.io/v1
+    kind: Ingress
+    spec:
+      tls: [{hosts: ["*.example.test"], secretName: wildcard}]
+      rules:
+      - host: app-INDEX.example.test
+        http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: backend, port: {number: 80}}}}]}
+- name: Ingress with a wildcard host
+  setup: [*backend]
+  added:
+    apiVersion: networking.k8s.io/v1
+    kind: Ingress
+    spec:
+      rules:
+      - host: "*.tenant-INDEX.example.test"
+        http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: backend, port: {number: 80}}}}]}
+- name: Ingress on one host
+  setup: [*backend]
+  added:
+    apiVersion: networking.k8s.io/v1
+    kind: Ingress
+    spec:
+      rules:
+      - host: app.example.test
+        http: {paths: [{path: /app-INDEX, pathType: Prefix, backend: {service: {name: backend, port: {number: 80}}}}]}
 - added: {apiVersion: networking.k8s.io/v1, kind: IngressClass, spec: {controller: example.test/other}}
 - added: {apiVersion: v1, kind: Endpoints, subsets: [{addresses: [{ip: 10.250.OCTETS}], ports: [{port: 80}]}]}
 - added:
