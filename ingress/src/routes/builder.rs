@@ -21,6 +21,11 @@ const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RESTORE_DELAY: Duration = Duration::from_secs(1);
 /// How long a proxy's table waits for the controller to copy a Secret that a route has begun to name.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a build of fewer objects, the next change is built at once.
+const MIN_PACED_OBJECTS: usize = 100;
+/// The pause after a larger build, which batches changes as kube-proxy's `--min-sync-period` does.
+const PAUSE_PER_OBJECT: Duration = Duration::from_micros(500);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Builder {
     controller: Controller,
@@ -45,14 +50,14 @@ impl Builder {
         let launched = Instant::now();
         loop {
             let started = Instant::now();
-            if !self.try_build() {
+            let Some(built) = self.try_build() else {
                 if is_first && launched.elapsed() >= RESTORE_DELAY && shared.state.lock().restore() {
                     continue;
                 }
                 sleep(started.elapsed()).await;
                 let _ = timeout(RETRY_INTERVAL, shared.stale.notified()).await;
                 continue;
-            }
+            };
             let took = started.elapsed();
             self.startup_deadline = Some(started);
             if std::mem::take(&mut is_first) {
@@ -60,8 +65,8 @@ impl Builder {
                 synced.pass();
             }
             shared.changed.send_replace(());
-            // A stream of changes takes at most half of the thread.
-            sleep(took).await;
+            // A stream of changes takes at most half of the thread. Endpoints change without a build.
+            sleep(took.max(pause_after(built))).await;
             shared.stale.notified().await;
         }
     }
@@ -77,13 +82,14 @@ impl Builder {
         publish::send(&self.controller.client, writes).await;
     }
 
-    fn try_build(&mut self) -> bool {
+    /// Returns how many objects were built; `None` if the table cannot be served yet.
+    fn try_build(&mut self) -> Option<usize> {
         let Controller { shared, client, server, drain, occupancy } = &self.controller;
         let (started, mut state) = (Instant::now(), shared.state.lock());
         state.is_served = false;
         if !shared.watch(&mut state, client, drain) {
             state.served_ports = None;
-            return false;
+            return None;
         }
 
         let State { cluster, cache, plan, .. } = &mut *state;
@@ -98,10 +104,11 @@ impl Builder {
             && !plan.report.ports.is_empty()
             && occupancy.lock().is_unknown(cluster);
         if awaits_referents || awaits_pods || self.copies.are_due(cluster, plan, &self.changes, started) {
-            return false;
+            return None;
         }
 
         let changes = std::mem::take(&mut self.changes);
+        let built = plan.count_built(&changes);
         if cluster.role != Role::Controller {
             self.controller.yield_ports(cluster);
             match changes.is_whole {
@@ -117,8 +124,15 @@ impl Builder {
         debug!(ports = ?plan.report.ports, is_whole = changes.is_whole, took = ?started.elapsed(), "replaced the routing table");
         *is_served = true;
         *served_ports = Some(plan.report.ports.clone());
-        true
+        Some(built)
     }
+}
+
+fn pause_after(built: usize) -> Duration {
+    if built < MIN_PACED_OBJECTS {
+        return Duration::ZERO;
+    }
+    PAUSE_PER_OBJECT.saturating_mul(built.try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE)
 }
 
 /// Holds a table back for a moment, so that a route can move to another Secret without a failed handshake.

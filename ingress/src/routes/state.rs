@@ -87,7 +87,7 @@ impl Unpublished {
     /// Notes an event, which may also be of a status or a record that somebody else has written.
     fn add_event(&mut self, kind: Kind, event: &ReflectorEvent, invalidated: &Invalidated) {
         match (kind, changed_key(event)) {
-            (_, None) | (Kind::GatewayApi(GatewayApiKind::GatewayClass), _) => *self = Self::default(),
+            (_, None) => *self = Self::default(),
             // The replicas' addresses and ports are in every status.
             (Kind::Node, _) if *invalidated == Invalidated::Replicas => *self = Self::default(),
             (Kind::Service | Kind::EndpointSlice, Some(key)) if key.namespace == NAME => {

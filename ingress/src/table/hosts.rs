@@ -63,7 +63,7 @@ impl Host {
 
 /// The longest DNS name. A request's host may be longer, and its suffixes beyond this are not hashed.
 const MAX_NAME: usize = 253;
-/// A table shares with its predecessor each shard of exact names in which nothing has changed.
+/// A table shares with its predecessor each shard of names in which nothing has changed.
 const SHARDS: usize = 128;
 
 /// The namespace that each claimed host belongs to.
@@ -101,53 +101,40 @@ impl HostOwners {
     }
 }
 
-type Shard<T> = HashMap<Box<str>, T>;
-
 /// Values by host. A lookup hashes once for each label of the name, however many hosts there are.
 #[derive(Clone, Debug)]
 pub(super) struct Hosts<T> {
-    /// Empty, or of the length [`SHARDS`]. No shard is an empty map.
-    exact: Vec<Option<Arc<Shard<T>>>>,
-    one_label: HashMap<Box<str>, T>,
+    exact: Shards<T>,
+    one_label: Shards<T>,
     suffix: HashMap<Box<str>, T>,
     any: Option<T>,
 }
 
 impl<T> Default for Hosts<T> {
     fn default() -> Self {
-        Self { exact: Vec::new(), one_label: HashMap::new(), suffix: HashMap::new(), any: None }
+        Self { exact: Shards(Vec::new()), one_label: Shards(Vec::new()), suffix: HashMap::new(), any: None }
     }
 }
 
 impl<T: Clone + Default> Hosts<T> {
     pub(super) fn entry(&mut self, host: &Host) -> &mut T {
         let (map, name) = match host {
-            Host::Exact(name) => (self.shard_mut(name), name),
-            Host::OneLabel(name) => (&mut self.one_label, name),
+            Host::Exact(name) => (self.exact.shard_mut(name), name),
+            Host::OneLabel(name) => (self.one_label.shard_mut(name), name),
             Host::Suffix(name) => (&mut self.suffix, name),
             Host::Any => return self.any.get_or_insert_default(),
         };
         map.entry(name.as_str().into()).or_default()
     }
 
-    /// Takes all exact hosts but `names` from `base`.
+    /// Takes all exact hosts and one-label wildcards from `base`, but those whose [`Host::pattern`] is in `names`.
     pub(super) fn splice(&mut self, base: &Self, names: &[&str]) {
-        let own = Self { exact: std::mem::replace(&mut self.exact, base.exact.clone()), ..Self::default() };
-        for &name in names {
-            if let Some(value) = own.exact(name) {
-                self.shard_mut(name).insert(name.into(), value.clone());
-            } else if self.exact(name).is_some() {
-                self.shard_mut(name).remove(name);
-                self.exact[shard_of(name)].take_if(|shard| shard.is_empty());
-            }
-        }
+        self.exact.splice(&base.exact, names.iter().copied().filter(|name| !name.starts_with("*.")));
+        self.one_label.splice(&base.one_label, names.iter().filter_map(|name| name.strip_prefix("*.")));
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.exact.iter().all(Option::is_none)
-            && self.one_label.is_empty()
-            && self.suffix.is_empty()
-            && self.any.is_none()
+        self.exact.is_empty() && self.one_label.is_empty() && self.suffix.is_empty() && self.any.is_none()
     }
 
     /// Whether a host other than [`Host::Any`] matches `name`.
@@ -156,8 +143,7 @@ impl<T: Clone + Default> Hosts<T> {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        let shards = self.exact.iter().flatten().map(|shard| &**shard);
-        shards.chain([&self.one_label, &self.suffix]).flat_map(HashMap::values).chain(&self.any)
+        self.exact.values().chain(self.one_label.values()).chain(self.suffix.values()).chain(&self.any)
     }
 
     /// The values of all hosts that match `name`, the most specific first.
@@ -172,19 +158,48 @@ impl<T: Clone + Default> Hosts<T> {
                 let one_label = if depth == 0 { self.one_label.get(parent) } else { None };
                 one_label.into_iter().chain(self.suffix.get(parent))
             });
-        self.exact(name).into_iter().chain(wildcards).chain(&self.any)
+        self.exact.get(name).into_iter().chain(wildcards).chain(&self.any)
     }
+}
 
-    fn exact(&self, name: &str) -> Option<&T> {
-        if self.exact.is_empty() {
+type Shard<T> = HashMap<Box<str>, T>;
+
+/// A copy-on-write map by name. The vector is empty or of the length [`SHARDS`], and no shard is an empty map.
+#[derive(Clone, Debug)]
+struct Shards<T>(Vec<Option<Arc<Shard<T>>>>);
+
+impl<T: Clone> Shards<T> {
+    fn get(&self, name: &str) -> Option<&T> {
+        if self.0.is_empty() {
             return None;
         }
-        self.exact[shard_of(name)].as_ref()?.get(name)
+        self.0[shard_of(name)].as_ref()?.get(name)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.iter().all(Option::is_none)
+    }
+
+    fn values(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().flatten().flat_map(|shard| shard.values())
     }
 
     fn shard_mut(&mut self, name: &str) -> &mut Shard<T> {
-        self.exact.resize(SHARDS, None);
-        Arc::make_mut(self.exact[shard_of(name)].get_or_insert_default())
+        self.0.resize(SHARDS, None);
+        Arc::make_mut(self.0[shard_of(name)].get_or_insert_default())
+    }
+
+    /// Takes all entries but `names` from `base`.
+    fn splice<'a>(&mut self, base: &Self, names: impl Iterator<Item = &'a str>) {
+        let own = std::mem::replace(self, base.clone());
+        for name in names {
+            if let Some(value) = own.get(name) {
+                self.shard_mut(name).insert(name.into(), value.clone());
+            } else if self.get(name).is_some() {
+                self.shard_mut(name).remove(name);
+                self.0[shard_of(name)].take_if(|shard| shard.is_empty());
+            }
+        }
     }
 }
 

@@ -58,7 +58,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// This table, with all exact hosts but `names` taken from `base`. `None` if the two differ in a port or its protocol.
+    /// This table, with all exact hosts and one-label wildcards but `names` taken from `base`. `None` if the two differ in
+    /// a port or its protocol.
     pub(crate) fn spliced(&self, base: &Self, names: &[&str]) -> Option<Self> {
         if !self.listeners.keys().eq(base.listeners.keys()) {
             return None;

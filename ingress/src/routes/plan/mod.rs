@@ -218,8 +218,8 @@ pub(crate) fn build(
     (table, report)
 }
 
-/// Builds the table and the report as if there were no Ingress, Gateway or route outside `scope`. `users` are the
-/// namespaces that use a Gateway through such routes.
+/// Builds the table and the report as if there were no Ingress or Gateway API object outside `scope`. `users` are the
+/// namespaces that use a Gateway through routes outside it.
 fn build_scope(
     cluster: &Cluster,
     ports: &Ports,

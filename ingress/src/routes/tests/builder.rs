@@ -13,7 +13,7 @@ use process::health::Health;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{Ports, RawEvent, RawKind, ReflectorEvent, kind_of};
+use super::{Kind, Ports, RawEvent, RawKind, ReflectorEvent, kind_of};
 use crate::routes::Controller;
 use crate::routes::builder::Builder;
 use crate::routes::options::Role;
@@ -61,21 +61,64 @@ async fn add(controller: &Controller, object: &Value) {
     sleep(Duration::from_millis(100)).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_stopping_replica_withdraws_also_while_a_table_awaits_a_copy() {
-    let api_server = Arc::new(ApiServer::default());
+fn start(role: Role, api_server: Arc<ApiServer>) -> (Controller, Builder) {
     let drain = Drain::new();
     let log = Box::new(std::io::sink());
     let controller = Controller {
         shared: Arc::default(),
         occupancy: Arc::default(),
-        client: Client::over(api_server.clone()).unwrap(),
+        client: Client::over(api_server).unwrap(),
         server: Server::start_with(Options::default(), &Default::default(), log, &drain).unwrap(),
         drain,
     };
-    controller.shared.state.lock().cluster.role = Role::Proxy;
+    controller.shared.state.lock().cluster.role = role;
+
     let ports = Ports { http: 0, https: 443, gateway: Vec::new(), dedicated: None };
-    let builder = Builder::new(controller.clone(), ports);
+    (controller.clone(), Builder::new(controller, ports))
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_large_build_delays_the_next() {
+    let (controller, builder) = start(Role::Controller, Arc::default());
+    // Each has one warning, about the missing `secretName`.
+    let ingress = |number: usize| {
+        let host = format!("h{number}.test");
+        json!({
+            "kind": "Ingress", "metadata": {"namespace": "app", "name": host},
+            "spec": {"ingressClassName": "ours", "rules": [{"host": host}], "tls": [{"hosts": [host]}]},
+        })
+    };
+    let built = || controller.shared.state.lock().plan.report.warnings.len();
+
+    let scenario = async {
+        sleep(Duration::from_millis(100)).await;
+        let spec = json!({"controller": "windlass.dev/ingress"});
+        add(&controller, &json!({"kind": "IngressClass", "metadata": {"name": "ours"}, "spec": spec})).await;
+        add(&controller, &ingress(0)).await;
+
+        let list = (0..1000).map(|number| ingress(number).to_string().into()).collect();
+        controller.shared.apply(Kind::Ingress, &ReflectorEvent::Replaced(list, String::new()));
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(built(), 1000);
+
+        add(&controller, &ingress(1000)).await;
+        assert_eq!(built(), 1000);
+        sleep(Duration::from_millis(401)).await;
+        assert_eq!(built(), 1001);
+
+        add(&controller, &ingress(1001)).await;
+        assert_eq!(built(), 1002);
+    };
+    tokio::select! {
+        () = builder.run(Health::new().check("table")) => unreachable!(),
+        () = scenario => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_replica_withdraws_also_while_a_table_awaits_a_copy() {
+    let api_server = Arc::new(ApiServer::default());
+    let (controller, builder) = start(Role::Proxy, api_server.clone());
 
     let scenario = async {
         sleep(Duration::from_millis(100)).await;

@@ -15,7 +15,7 @@ use crate::routes::objects::{Object, Spec};
 use crate::routes::plan::dependencies::Dependency;
 use crate::routes::plan::seniority::Seniority;
 use crate::routes::plan::warnings::{Impact, Warnings};
-use crate::routes::plan::{BuildCache, ListenerDraft, Scope};
+use crate::routes::plan::{BuildCache, ListenerDraft};
 use crate::table::{Host, HostOwners};
 
 /// The most parents and hostnames of one route; well above what the CRDs accept.
@@ -188,8 +188,7 @@ impl<'a> Gateways<'a> {
         let held: HashSet<_> = holding
             .map(|holder| (holder.report.host_port(), holder.spec.hostname.trim_start_matches('*')))
             .collect();
-        let backends = matches!(self.scope, Scope::Only(_)).then(|| self.backends());
-        let mut tls_policies = TlsPolicies::evaluate(self.cluster, cache, backends.as_ref());
+        let mut tls_policies = TlsPolicies::evaluate(self.cluster, self.scope, cache);
         for route in std::mem::take(&mut self.routes) {
             let rules = self.rules(&route, cache, &tls_policies, warnings);
             let gateways = route.hostnames.keys().map(|index| self.listeners[*index].gateway).collect();
@@ -254,22 +253,6 @@ impl<'a> Gateways<'a> {
                 .insert((route.kind, route.key.clone()), (route.object.generation, parents.collect()));
         }
         tls_policies.report(&mut self.report);
-    }
-
-    /// The namespace and name of each backend and mirror of the routes.
-    fn backends(&self) -> HashSet<(&'a str, &'a str)> {
-        let mut backends = HashSet::new();
-        for &BoundRoute { key, object, .. } in &self.routes {
-            for rule in &object.body.spec.rules {
-                let mirrors = rule.filters.iter().flat_map(|filter| &filter.request_mirror);
-                let references = rule.backend_refs.iter().map(|backend| &backend.to);
-                for reference in references.chain(mirrors.map(|mirror| &mirror.backend_ref)) {
-                    backends
-                        .insert((reference.namespace.as_deref().unwrap_or(&key.namespace), &*reference.name));
-                }
-            }
-        }
-        backends
     }
 
     fn rules(

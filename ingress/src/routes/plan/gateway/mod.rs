@@ -140,7 +140,7 @@ impl<'a> Gateways<'a> {
         let shared_https_port = ports.dedicated.is_none().then_some(ports.https);
         let mut all = Self { cluster, scope, listeners, ranges, routes, users, shared_https_port, report };
         let mut older = ListenerIndex::default();
-        for (key, class) in cluster.gateway_classes.iter() {
+        for (key, class) in scope.select(Some(GatewayApiKind::GatewayClass), &cluster.gateway_classes) {
             if &*class.body.spec.controller_name == CONTROLLER {
                 let problem = class.body.spec.parameters_ref.map(|_| no_parameters());
                 all.report

@@ -1,6 +1,6 @@
 //! BackendTLSPolicy: which Service ports are reached over TLS, and with which trust.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use client::Key;
@@ -9,8 +9,8 @@ use super::{Condition, Problem, Report};
 use crate::routes::cluster::{Cluster, GatewayApiKind, Kind};
 use crate::routes::objects::gateway::{GROUP, Reference, TlsPolicy};
 use crate::routes::objects::referenced::{MAX_DATA_BYTES, Referent};
-use crate::routes::plan::BuildCache;
 use crate::routes::plan::dependencies::Dependency;
+use crate::routes::plan::{BuildCache, Scope};
 use crate::table::{BackendTls, TlsSettings};
 
 /// The CRD's limits.
@@ -39,26 +39,14 @@ struct Evaluated<'a> {
 }
 
 impl<'a> TlsPolicies<'a> {
-    /// Evaluates the policies for `backends`, each a Service's namespace and name, or all.
-    pub(super) fn evaluate(
-        cluster: &'a Cluster,
-        cache: &mut BuildCache,
-        backends: Option<&HashSet<(&str, &str)>>,
-    ) -> Self {
+    pub(super) fn evaluate(cluster: &'a Cluster, scope: &'a Scope, cache: &mut BuildCache) -> Self {
         let is_served = cluster.target(Kind::GatewayApi(GatewayApiKind::BackendTlsPolicy)).is_some();
         let mut policies =
             Self { is_unknown: is_served && cluster.tls_policies.is_none(), ..Self::default() };
 
-        let mut selected = Vec::from_iter(cluster.tls_policies.iter().flat_map(|store| store.iter()));
-        if let Some(backends) = backends {
-            selected.retain(|(key, object)| {
-                let mut targets = object.body.spec.target_refs.iter();
-                targets.any(|target| backends.contains(&(&*key.namespace, &*target.name)))
-            });
-        }
-        selected.sort_by(|(_, one), (_, other)| one.created.cmp(&other.created));
-
-        for (index, (key, object)) in selected.into_iter().enumerate() {
+        let stores = cluster.tls_policies.iter();
+        let selected = stores.flat_map(|store| scope.by_age(Some(GatewayApiKind::BackendTlsPolicy), store));
+        for (index, (key, object)) in selected.enumerate() {
             let (spec, generation) = (&object.body.spec, object.generation);
             let id = (Some(GatewayApiKind::BackendTlsPolicy), key.clone(), generation);
             let tls = cache.contain(id, |cache| client(cluster, cache, &key.namespace, spec));

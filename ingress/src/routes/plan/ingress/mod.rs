@@ -497,8 +497,15 @@ impl<'a> Ingresses<'a> {
             cache.depend(None, &Key::new(&*source.namespace, &*source.name), Dependency::Fact(fact));
         }
 
-        for (.., key) in &self.tls.certificates {
+        if let Some((key, _)) = &self.default {
+            cache.depend(None, key, Dependency::DefaultBackend);
+        }
+
+        for (host, _, key) in &self.tls.certificates {
             cache.depend(None, key, Dependency::Fact(Fact::Certificate));
+            if !matches!(host, Host::Exact(_)) {
+                cache.depend(None, key, Dependency::Fact(Fact::WideCertificate));
+            }
         }
         for key in &self.tls.needs_default {
             cache.depend(None, key, Dependency::Fact(Fact::NeedsDefaultCertificate));

@@ -24,6 +24,11 @@ pub(super) struct Generator {
     pub random: StdRng,
     /// The share of hosts that are wildcards or empty. With many, few builds are partial.
     wide_share: f64,
+    /// The share of hosts that are wildcards of one label. No listener names these as often as `*.x.test`.
+    wildcard_share: f64,
+    /// The share of Ingresses with the same wildcard under `tls`, and that of those with a default backend.
+    shared_tls_share: f64,
+    default_backend_share: f64,
     /// Certificates with their keys, in PEM.
     certificates: [[String; 2]; 2],
 }
@@ -31,16 +36,24 @@ pub(super) struct Generator {
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let certificates = ["h0.x.test", "*.x.test"].map(|host| {
-            let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+        let certificates = [["h0.x.test", "h9.y.test"], ["*.x.test", "*.y.test"]].map(|hosts| {
+            let made = rcgen::generate_simple_self_signed(hosts.map(str::to_owned)).unwrap();
             [made.cert.pem(), made.signing_key.serialize_pem()]
         });
-        Self { wide_share: [0.0, 0.03, 0.1][random.random_range(0..3)], random, certificates }
+        let mut share = |choices: [f64; 3]| choices[random.random_range(0..3)];
+        Self {
+            wide_share: share([0.0, 0.03, 0.1]),
+            wildcard_share: share([0.0, 0.05, 0.15]),
+            shared_tls_share: share([0.0, 0.3, 0.8]),
+            default_backend_share: share([0.0, 0.0, 0.4]),
+            random,
+            certificates,
+        }
     }
 
     pub(super) fn step(&mut self, role: Role) -> Step {
         let namespace = self.pick(&NAMESPACES);
-        let (kind, name, mut object) = match self.random.random_range(0..40) {
+        let (kind, name, mut object) = match self.random.random_range(0..43) {
             0..13 => ("Ingress", self.name("i", 4), self.ingress()),
             13..20 => (
                 self.pick(&["HTTPRoute", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"]),
@@ -54,6 +67,8 @@ impl Generator {
             35 => ("ReferenceGrant", "all".to_owned(), self.grant()),
             36 => ("Namespace", namespace.to_owned(), self.namespace()),
             37 | 38 => ("ConfigMap", format!("hosts-{namespace}"), self.host_record(namespace)),
+            39 | 40 => ("BackendTLSPolicy", self.name("p", 2), self.tls_policy()),
+            41 => ("GatewayClass", "second".to_owned(), self.gateway_class()),
             _ => self.rare_object(),
         };
 
@@ -63,7 +78,7 @@ impl Generator {
         object["metadata"]["uid"] = json!(format!("{kind}-{namespace}-{name}-{created}"));
         object["metadata"]["creationTimestamp"] = json!(created);
         object["metadata"]["namespace"] = json!(match kind {
-            "Namespace" | "IngressClass" => "",
+            "Namespace" | "IngressClass" | "GatewayClass" => "",
             "ConfigMap" | "Challenges" => "windlass-ingress",
             _ => namespace,
         });
@@ -92,10 +107,16 @@ impl Generator {
     }
 
     fn host(&mut self) -> String {
-        match self.is_wide() {
-            true => self.pick(&["", "*.x.test", "*.x.test", "*.test"]).to_owned(),
-            false => format!("{}{}.x.test", self.pick(&["", "", "", "", "", "www."]), self.name("h", HOSTS)),
+        if self.is_wide() {
+            return self.pick(&["", "*.x.test", "*.x.test", "*.test"]).to_owned();
         }
+        if self.random.random_bool(self.wildcard_share) {
+            return self.pick(&["*.y.test", "*.y.test", "*.h0.x.test"]).to_owned();
+        }
+
+        let number = self.random.random_range(0..HOSTS);
+        let zone = if number < HOSTS / 2 { "x" } else { "y" };
+        format!("{}h{number}.{zone}.test", self.pick(&["", "", "", "", "", "www."]))
     }
 
     fn backend(&mut self) -> Value {
@@ -117,7 +138,11 @@ impl Generator {
             let hosts = Vec::from_iter(self.random.random_bool(0.3).then(|| self.host()));
             spec["tls"] = json!([{"hosts": hosts, "secretName": self.name("s", 2)}]);
         }
-        if self.is_wide() {
+        if self.random.random_bool(self.shared_tls_share) {
+            spec["tls"] =
+                self.some(|own| json!({"hosts": ["*.y.test"], "secretName": own.pick(&["s0", "s0", "s1"])}));
+        }
+        if self.is_wide() || self.random.random_bool(self.default_backend_share) {
             spec["defaultBackend"] = self.backend();
         }
 
@@ -190,12 +215,31 @@ impl Generator {
             listener
         });
 
-        let mut spec = json!({"gatewayClassName": "ours", "listeners": listeners});
+        let class = self.pick(&["ours", "ours", "second"]);
+        let mut spec = json!({"gatewayClassName": class, "listeners": listeners});
         if self.random.random_bool(0.3) {
             let validation = json!({"caCertificateRefs": [{"kind": "Secret", "name": self.name("s", 2)}]});
             spec["tls"] = json!({"frontend": {"default": {"validation": validation}}});
         }
         json!({"spec": spec})
+    }
+
+    fn gateway_class(&mut self) -> Value {
+        self.pick(&[
+            json!({"spec": {"controllerName": "windlass.dev/ingress"}}),
+            json!({"spec": {"controllerName": "windlass.dev/ingress"}}),
+            json!({"spec": {"controllerName": "windlass.dev/ingress", "parametersRef": {}}}),
+            json!({"spec": {"controllerName": "example.test/other"}}),
+        ])
+    }
+
+    fn tls_policy(&mut self) -> Value {
+        let targets = self.some(
+            |own| json!({"name": own.name("v", 2), "sectionName": own.pick(&[None, None, Some("web")])}),
+        );
+        let ca = json!({"kind": "Secret", "name": self.name("s", 2)});
+        let validation = json!({"hostname": self.name("v", 2), "caCertificateRefs": [ca]});
+        json!({"spec": {"targetRefs": targets, "validation": validation}})
     }
 
     fn service(&mut self) -> Value {
@@ -267,17 +311,10 @@ impl Generator {
             }},
             "spec": {"controller": "windlass.dev/ingress"},
         });
-        let validation =
-            json!({"hostname": "v.test", "caCertificateRefs": [{"kind": "Secret", "name": "s0"}]});
         let choices = [
             ("IngressClass", "nginx", class.clone()),
             ("IngressClass", "nginx", class),
             ("ListenerSet", "gw", json!({"spec": {"parentRef": {"name": "gw"}}})),
-            (
-                "BackendTLSPolicy",
-                "p",
-                json!({"spec": {"targetRefs": [{"name": "v0"}], "validation": validation}}),
-            ),
             ("Challenges", "acme-challenges", json!({"data": {"token": format!("a {} key", self.host())}})),
         ];
         let (kind, name, object) = self.pick(&choices);

@@ -112,19 +112,43 @@ fn the_work_for_a_change_is_the_same_among_few_objects_and_many() {
               {{name: l, port: 80, protocol: HTTP, hostname: '{hostname}', allowedRoutes: {{namespaces: {{from: All}}}}}}]}}}}"
         )
     };
+    let wildcard = |name: &str, host: &str, tls_host: &str| {
+        format!(
+            "{{kind: Ingress, metadata: {{namespace: app, name: {name}}}, spec: {{rules: [{{host: '{host}'}}],
+              tls: [{{hosts: ['{tls_host}'], secretName: wildcard}}],
+              defaultBackend: {{service: {{name: {name}, port: {{number: 80}}}}}}}}}}"
+        )
+    };
+    let tenant = |name: &str| wildcard(name, &format!("*.{name}.test"), &format!("*.{name}.test"));
+    let sharing = |name: &str| wildcard(name, &format!("{name}.shared.test"), "*.shared.test");
+    let policy = |name: &str| {
+        format!(
+            "{{kind: BackendTLSPolicy, metadata: {{namespace: app, name: {name}}}, spec: {{targetRefs: [{{name: {name}}}]}}}}"
+        )
+    };
+    let class = |name: &str| {
+        format!(
+            "{{kind: GatewayClass, metadata: {{name: {name}}}, spec: {{controllerName: windlass.dev/ingress}}}}"
+        )
+    };
     let other =
         |kind: &str, name: &str| format!("{{kind: {kind}, metadata: {{namespace: app, name: {name}}}}}");
 
     // Each change, with the most objects that it may have built and written.
     let changes = [
-        (ingress("inew"), 6),
-        (route("app", "rnew", "shared"), 6),
-        (route("fresh", "rfresh", "shared"), 6),
-        (gateway("gnew", "gnew.test"), 6),
-        (route("app", "gnew", "gnew"), 6),
-        (other("Service", "i3"), 6),
-        (other("Secret", "i3"), 6),
-        (other("Service", "r3"), 6),
+        (ingress("inew"), 10),
+        (route("app", "rnew", "shared"), 10),
+        (route("fresh", "rfresh", "shared"), 10),
+        (gateway("gnew", "gnew.test"), 10),
+        (route("app", "gnew", "gnew"), 10),
+        (other("Service", "i3"), 10),
+        (other("Secret", "i3"), 10),
+        (other("Service", "r3"), 10),
+        (tenant("tnew"), 10),
+        (sharing("snew"), 10),
+        (policy("unused"), 10),
+        (policy("r3"), 10),
+        (class("unused"), 10),
         (other("Service", "unrelated"), 0),
         (other("Secret", "unrelated"), 0),
         (other("EndpointSlice", "i3"), 0),
@@ -136,6 +160,10 @@ fn the_work_for_a_change_is_the_same_among_few_objects_and_many() {
         controller.add(&gateway("shared", ""));
         for number in 0..count {
             controller.add(&ingress(&format!("i{number}")));
+            controller.add(&tenant(&format!("t{number}")));
+            controller.add(&sharing(&format!("s{number}")));
+            controller.add(&policy(&format!("p{number}")));
+            controller.add(&class(&format!("c{number}")));
             controller.add(&route("app", &format!("r{number}"), "shared"));
             controller.add(&gateway(&format!("g{number}"), &format!("g{number}.test")));
         }

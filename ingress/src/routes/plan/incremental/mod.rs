@@ -4,15 +4,18 @@
 //! all that those depend on, so the usual rules decide each of its hosts as a whole build would. Its hosts then replace
 //! the table's. A change that may affect any host is followed by a whole build.
 
+mod selection;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use client::Key;
 
-use super::dependencies::{self, Dependency, FLAGS, Fact, Group, Trace};
+use self::selection::Selection;
+use super::dependencies::{self, Dependency, Dependents, FLAGS, Group, Trace};
 use super::exclusive::MAX_RECORDED_HOSTS;
 use super::gateway::Users;
-use super::{BuildCache, Classes, ObjectId, Ports, Report, Scope};
+use super::{BuildCache, ObjectId, Ports, Report, Scope};
 use crate::routes::cluster::{Cluster, GatewayApiKind, Invalidated, Kind};
 use crate::routes::objects::copies;
 use crate::routes::objects::referenced::Referent;
@@ -21,8 +24,6 @@ use crate::table::{Source, Table};
 
 /// Only a whole build prunes the [`BuildCache`]. One is due after as many changes as there are objects, and this many.
 const MIN_CHANGES_BEFORE_PRUNING: usize = 256;
-/// A whole build costs less than a partial one for a group that has half of all objects, and this many.
-const MIN_LARGE_GROUP: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Plan {
@@ -31,7 +32,7 @@ pub(crate) struct Plan {
     pub report: Report,
     /// Each object's dependencies, sorted.
     objects: HashMap<Arc<ObjectId>, Box<[Dependency]>>,
-    dependents: BTreeMap<Dependency, BTreeSet<Arc<ObjectId>>>,
+    dependents: Dependents,
     /// By the key of its copy, each Secret and referent that is read. Empty with `--role=all`.
     originals: HashMap<Key, Dependency>,
     /// The objects whose inputs have changed since the last build.
@@ -53,16 +54,6 @@ pub(crate) struct Changes {
     /// The TLS Secrets and the referents that the objects read, or did before.
     pub secrets: BTreeSet<Key>,
     pub referents: BTreeSet<Referent>,
-}
-
-/// The objects of a partial build.
-struct Selection {
-    /// Those whose results may change.
-    affected: BTreeSet<ObjectId>,
-    /// The affected objects, and all that their results depend on.
-    objects: BTreeSet<ObjectId>,
-    /// The groups whose members are all in `objects`.
-    groups: BTreeSet<Group>,
 }
 
 impl Changes {
@@ -115,6 +106,8 @@ impl Plan {
         let (table, mut report, mut trace) =
             super::build_scope(cluster, ports, is_exclusive, cache, &Scope::All, Users::new());
         let mut ids = BTreeSet::from_iter(cluster.routing_objects(None));
+        let classes = cluster.gateway_classes.iter();
+        ids.extend(classes.map(|(key, _)| (key.clone(), Some(GatewayApiKind::GatewayClass))));
         ids.extend(self.objects.keys().map(|id| (**id).clone()).chain([FLAGS]));
         self.record(cluster, ports, &ids, &mut trace, changes);
 
@@ -125,6 +118,11 @@ impl Plan {
         self.table = table;
         self.report = report;
         changes.is_whole = true;
+    }
+
+    /// How many objects were built for `changes`.
+    pub(crate) fn count_built(&self, changes: &Changes) -> usize {
+        if changes.is_whole { self.objects.len() } else { changes.objects.len() }
     }
 
     /// The part of the report that decides the content of these copies.
@@ -177,7 +175,7 @@ impl Plan {
             // Every build adds the challenges.
             Kind::Challenges => return true,
             Kind::Ingress => None,
-            Kind::GatewayApi(api_kind) if api_kind != GatewayApiKind::GatewayClass => Some(api_kind),
+            Kind::GatewayApi(api_kind) => Some(api_kind),
             _ => return self.invalidate(cluster, kind, &Invalidated::Table),
         };
 
@@ -202,77 +200,6 @@ impl Plan {
         has_any
     }
 
-    fn dependents_of(&self, dependency: &Dependency) -> impl Iterator<Item = &ObjectId> + use<'_> {
-        self.dependents.get(dependency).into_iter().flatten().map(|id| &**id)
-    }
-
-    fn dependencies_of(&self, id: &ObjectId) -> &[Dependency] {
-        self.objects.get(id).map_or(&[], |dependencies| dependencies)
-    }
-
-    /// The objects to build after `stale` have changed; `None` for all.
-    fn select(&mut self, cluster: &Cluster, ports: &Ports, stale: BTreeSet<ObjectId>) -> Option<Selection> {
-        self.changes_until_pruning = self.changes_until_pruning.checked_sub(stale.len())?;
-        let is_large = |membership: &Dependency| {
-            self.dependents
-                .get(membership)
-                .is_some_and(|members| members.len() > self.objects.len() / 2 + MIN_LARGE_GROUP)
-        };
-
-        // An object affects the groups that it has left as well as those that it has joined.
-        let mut affected = BTreeSet::new();
-        let mut groups = BTreeSet::new();
-        let mut needed = vec![Group::Wide];
-        let mut queue = Vec::from_iter(stale);
-        while let Some(id) = queue.pop() {
-            if id.1 == Some(GatewayApiKind::BackendTlsPolicy) {
-                return None;
-            }
-            if affected.contains(&id) {
-                continue;
-            }
-            for dependency in
-                dependencies::groups(cluster, ports, &id).iter().chain(self.dependencies_of(&id))
-            {
-                match dependency {
-                    Dependency::Member(group) if *group == Group::Wide || is_large(dependency) => {
-                        return None;
-                    }
-                    Dependency::Member(group) if groups.insert(group.clone()) => {
-                        let observers = self.dependents_of(&Dependency::Observer(group.clone()));
-                        queue.extend(self.dependents_of(dependency).chain(observers).cloned());
-                    }
-                    Dependency::Observer(group) => needed.push(group.clone()),
-                    _ => {}
-                }
-            }
-            affected.insert(id);
-        }
-
-        // With one object for each fact, the partial build has the ports and defaults of a whole one.
-        let facts = self.dependents.range(Dependency::Fact(Fact::Ingress)..);
-        let mut queue = Vec::from_iter(
-            facts.filter_map(|(_, ids)| ids.iter().map(|id| &**id).find(|id| !affected.contains(*id))),
-        );
-        let mut objects = affected.clone();
-        loop {
-            for group in needed.drain(..).filter(|group| groups.insert(group.clone())) {
-                let membership = Dependency::Member(group);
-                if is_large(&membership) {
-                    return None;
-                }
-                queue.extend(self.dependents_of(&membership));
-            }
-            let Some(id) = queue.pop() else { return Some(Selection { affected, objects, groups }) };
-            if objects.insert(id.clone()) {
-                needed.extend(self.dependencies_of(id).iter().filter_map(|dependency| match dependency {
-                    Dependency::Member(group) | Dependency::Observer(group) => Some(group.clone()),
-                    _ => None,
-                }));
-            }
-        }
-    }
-
     /// Builds the selected objects. `None` if the result turns out to affect others; a whole build must then follow.
     fn build_part(
         &mut self,
@@ -293,10 +220,10 @@ impl Plan {
 
         let names = Vec::from_iter(groups.iter().filter_map(|group| match group {
             Group::Host(name) => Some(&**name),
-            Group::Wide | Group::Parent(_) => None,
+            Group::Wide | Group::Parent(_) | Group::Backend(_) => None,
         }));
         self.table = part.spliced(&self.table, &names)?;
-        self.merge(&objects, report);
+        self.merge(&objects, &affected, report);
         for secret in &changes.secrets {
             self.report.update_expiry(cluster, secret);
         }
@@ -334,25 +261,6 @@ impl Plan {
         users
     }
 
-    /// Whether a dependency that has got its first dependent, or lost its last, matters beyond the `affected` objects.
-    fn affects_others(&self, cluster: &Cluster, toggled: &Dependency, affected: &BTreeSet<ObjectId>) -> bool {
-        match toggled {
-            Dependency::Fact(_) | Dependency::Ancestor(..) => true,
-            Dependency::Holding(namespace, _) => {
-                self.report.holdings.get(namespace).is_some_and(|hosts| hosts.len() >= MAX_RECORDED_HOSTS)
-            }
-            // A Gateway's certificates and hostnames are for its users' hosts, and each host of its routes has a copy
-            // of its check of clients.
-            Dependency::User(gateway, namespace) => {
-                let gateway = cluster.gateways.get(gateway).map(|gateway| &gateway.body.spec);
-                gateway.is_some_and(|gateway| gateway.tls.frontend.validations().next().is_some())
-                    || Classes::of(cluster).sign_in_services().any(|(owner, _)| *owner == **namespace)
-                    || cluster.routing_objects(Some(namespace)).any(|id| !affected.contains(&id))
-            }
-            _ => false,
-        }
-    }
-
     /// Replaces the dependencies of `ids`. Returns those that have got their first dependent, or lost their last.
     fn record(
         &mut self,
@@ -362,9 +270,13 @@ impl Plan {
         trace: &mut Trace,
         changes: &mut Changes,
     ) -> Vec<Dependency> {
+        // An Ingress's groups depend on what is recorded for older ones.
+        let mut ids = Vec::from_iter(ids);
+        ids.sort_by_cached_key(|(key, _)| cluster.ingresses.get(key).map(|ingress| &ingress.created));
+
         let mut existed = BTreeMap::new();
         for id in ids {
-            let mut new = dependencies::groups(cluster, ports, id);
+            let mut new = dependencies::groups(cluster, ports, &self.dependents, id);
             new.extend(trace.remove(id).unwrap_or_default());
             new.sort_unstable();
             new.dedup();
@@ -446,7 +358,7 @@ impl Plan {
     }
 
     /// Replaces the warnings and conditions of `ids` with those of a partial build.
-    fn merge(&mut self, ids: &BTreeSet<ObjectId>, mut part: Report) {
+    fn merge(&mut self, ids: &BTreeSet<ObjectId>, affected: &BTreeSet<ObjectId>, mut part: Report) {
         part.warnings.sort_by(|one, other| one.object().cmp(&other.object()));
         let Report { warnings, gateway, .. } = &mut self.report;
         for id in ids {
@@ -458,6 +370,12 @@ impl Plan {
 
             match id {
                 (_, None) => {}
+                (key, Some(GatewayApiKind::GatewayClass)) => _ = gateway.classes.remove(key),
+                // The build has all routes of a policy's Services only if the policy is affected.
+                (key, Some(GatewayApiKind::BackendTlsPolicy)) if !affected.contains(id) => {
+                    part.gateway.tls_policies.remove(key);
+                }
+                (key, Some(GatewayApiKind::BackendTlsPolicy)) => _ = gateway.tls_policies.remove(key),
                 (key, Some(GatewayApiKind::Gateway)) => {
                     gateway.gateways.remove(key);
                     gateway.insecure.remove(key);
@@ -473,6 +391,8 @@ impl Plan {
                 listener.attached_routes = routes.map_or(0, BTreeSet::len);
             }
         }
+        gateway.classes.extend(part.gateway.classes);
+        gateway.tls_policies.extend(part.gateway.tls_policies);
         gateway.gateways.extend(part.gateway.gateways);
         gateway.insecure.extend(part.gateway.insecure);
         gateway.listener_sets.extend(part.gateway.listener_sets);
