@@ -3,20 +3,16 @@
 
 mod cases;
 mod crds;
+mod helm;
 mod host;
 
-use std::io::Read;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use client::Target;
 use client::discovery::Discovery;
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
-use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use self::cases::{Case, Cases};
@@ -39,7 +35,6 @@ const HELM_SECRETS: &str = "Helm's Secrets";
 /// How long the claims wait before the host counts as idle, and then how long its CPU time is measured.
 const CLAIMS_SETTLE: Duration = Duration::from_secs(300);
 const IDLE_WINDOW: Duration = Duration::from_secs(60);
-const RELEASE_BYTES: usize = 50_000;
 /// Longer than a watch cache keeps its events.
 const MEMORY_SETTLE: Duration = Duration::from_secs(90);
 
@@ -113,8 +108,9 @@ async fn compare_installs(flags: &Flags) -> Result<()> {
 
     let mut table = Table::default();
     for column in alternate(flags.lab.rounds, peers.len() > 1) {
-        let seconds = crds::install(&peers[column], &crds).await?;
-        table.add(&format!("install {} CRDs, CPU s", crds.len()), column, seconds);
+        for (name, value) in crds::measure(&peers[column], &crds).await? {
+            table.add(&name, column, value);
+        }
     }
     table.print(&Vec::from_iter(peers.iter().map(|peer| peer.name)));
     Ok(())
@@ -171,20 +167,10 @@ async fn waiting_claims(host: &Host, cases: &Cases) -> Result<Measurements> {
     Ok(vec![empty, idle(format!("idle with {MANY} {WAITING_CLAIMS}, millicores")).await?])
 }
 
-/// The memory that 100 MB of releases add. Helm compresses them, so they are random.
+/// The memory that 100 MB of releases add.
 async fn helm_secrets(host: &Host) -> Result<Measurements> {
-    let mut random = std::fs::File::open("/dev/urandom")?;
     let before = host.resident_mebibytes()?;
-    for index in 0..MANY {
-        let mut release = vec![0; RELEASE_BYTES];
-        random.read_exact(&mut release)?;
-        let name = format!("app-{index}");
-        let secret = json!({
-            "apiVersion": "v1", "kind": "Secret", "type": "helm.sh/release.v1", "data": {"release": ByteString(release)},
-            "metadata": {"name": format!("sh.helm.release.v1.{name}.v1"), "labels": {"owner": "helm", "name": name}},
-        });
-        create_all(&host.client, [(Target::of::<Secret>().in_namespace("default"), secret)]).await?;
-    }
+    helm::create_releases(&host.client, MANY).await?;
 
     sleep(MEMORY_SETTLE).await;
     let name = format!("100 MB of {HELM_SECRETS}, added resident MiB");
