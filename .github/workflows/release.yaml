@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The training runs a lab, which needs the same as the tests.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host
       volumes:
         - /lib/modules:/lib/modules:ro
@@ -30,8 +30,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: deploy/install-packages binutils curl dpkg-dev mmdebstrap qemu-user rpm xz-utils
-      # Without this target, arm64 would be built with conda-forge's Rust, which is older than `rust-version`.
-      - run: rustup target add aarch64-unknown-linux-gnu
       - run: cargo xtask dist --pgo
       - uses: actions/upload-artifact@v4
         with:

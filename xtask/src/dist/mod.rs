@@ -8,6 +8,7 @@ mod licenses;
 mod package;
 mod pgo;
 mod rpm;
+mod rustup;
 mod toolchain;
 pub(crate) mod tree;
 

@@ -8,9 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::toolchain::{Toolchain, Variant};
-use super::{BINARIES, create};
+use super::{BINARIES, create, rustup};
 use crate::command::output;
-use crate::conda::Environment;
 use crate::lab::Lab;
 
 const SUBNET: &str = "10.221.0.0/24";
@@ -29,14 +28,9 @@ impl Trainer {
         let lab = ["containerd", "containernetworking-plugins", "iproute2", "kmod", "nftables", "runc"];
         crate::debian::install(root, &[&lab[..], &["curl", "openssl"]].concat())?;
 
-        let rustc = output(Command::new("rustc").arg("-vV").current_dir(root))?;
-        let version = llvm_major_version(&rustc).context("`rustc -vV` names no version of LLVM")?;
-        let environment = Environment {
-            prefix: crate::target_directory(root).join("dist-toolchains/llvm"),
-            packages: vec![format!("llvm-tools={version}")],
-        };
-        environment.install()?;
-        Ok(Self { llvm_profdata: environment.prefix.join("bin/llvm-profdata") })
+        // The format of the counts changes with LLVM, so the tool must be the compiler's own.
+        let llvm_profdata = rustup::llvm_tool(root, "llvm-profdata")?;
+        Ok(Self { llvm_profdata })
     }
 
     /// Profiles this machine's architecture, and returns the variant of the build that uses the result.
@@ -101,21 +95,4 @@ impl Trainer {
 fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))?;
     entries.map(|entry| Ok(entry?.path())).collect()
-}
-
-/// Parses LLVM's major version from `rustc -vV`. The format of the counts changes only with the major version.
-fn llvm_major_version(rustc: &str) -> Option<u32> {
-    let version = rustc.lines().find_map(|line| line.strip_prefix("LLVM version: "))?;
-    version.split('.').next()?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_tools_have_the_major_version_of_rustcs_llvm() {
-        assert_eq!(llvm_major_version("rustc 1.95.0\nrelease: 1.95.0\nLLVM version: 22.1.2\n"), Some(22));
-        assert_eq!(llvm_major_version("rustc 1.95.0\n"), None);
-    }
 }

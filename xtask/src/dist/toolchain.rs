@@ -8,21 +8,16 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::elf::MIN_GLIBC;
-use super::{Architecture, BINARIES};
+use super::{Architecture, BINARIES, rustup};
 use crate::command::output;
 use crate::conda::Environment;
 
 const GCC_VERSION: &str = "14.3.0";
-/// The Rust for a target that the installed one lacks. It is below `rust-version` because a
-/// mirror of conda-forge can lack the newest standard library of another architecture.
-const CONDA_RUST: &str = "1.94.0";
 
 pub(super) struct Toolchain {
     pub architecture: Architecture,
     /// Without it, this machine's compiler and glibc are used.
     gcc: Option<Gcc>,
-    /// conda-forge's rustc, if the installed one lacks the architecture's standard library.
-    rustc: Option<PathBuf>,
 }
 
 /// What [`Toolchain::build`] made.
@@ -49,7 +44,7 @@ struct Gcc {
 impl Toolchain {
     /// This machine's own tools.
     pub(super) fn host() -> Result<Self> {
-        Ok(Self { architecture: Architecture::host()?, gcc: None, rustc: None })
+        Ok(Self { architecture: Architecture::host()?, gcc: None })
     }
 
     /// Whether [`Self::portable`] can get its compiler.
@@ -65,24 +60,12 @@ impl Toolchain {
             "packaging for {architecture} runs its binaries with {qemu}: apt-get install qemu-user, or pass --arch {}",
             Architecture::host()?
         );
-        Ok(Self { architecture, gcc: Some(Gcc::install(root, architecture)?), rustc: None })
+        Ok(Self { architecture, gcc: Some(Gcc::install(root, architecture)?) })
     }
 
-    /// Installs conda-forge's Rust, unless the installed one has the architecture's standard library.
-    pub(super) fn with_rust(mut self, root: &Path) -> Result<Self> {
-        let target = self.architecture.rust_target();
-        let mut rustc = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-        let libraries =
-            output(rustc.args(["--print", "target-libdir", "--target", &target]).current_dir(root))?;
-        if !Path::new(libraries.trim()).is_dir() {
-            eprintln!("Using conda-forge's Rust for {target}. To use your own: rustup target add {target}");
-            let environment = Environment {
-                prefix: directory(root).join(format!("rust-{}", self.architecture)),
-                packages: vec![format!("rust={CONDA_RUST}"), format!("rust-std-{target}={CONDA_RUST}")],
-            };
-            environment.install()?;
-            self.rustc = Some(environment.prefix.join("bin/rustc"));
-        }
+    /// Installs Rust's standard library for the architecture.
+    pub(super) fn with_rust(self, root: &Path) -> Result<Self> {
+        rustup::add_target(root, &self.architecture.rust_target())?;
         Ok(self)
     }
 
@@ -115,9 +98,6 @@ impl Toolchain {
             let suffix = target.replace('-', "_");
             cargo.env(format!("CARGO_TARGET_{}_LINKER", suffix.to_uppercase()), gcc.tool("gcc"));
             cargo.env(format!("CC_{suffix}"), gcc.tool("gcc")).env(format!("AR_{suffix}"), gcc.tool("ar"));
-        }
-        if let Some(rustc) = &self.rustc {
-            cargo.env("RUSTC", rustc).arg("--ignore-rust-version");
         }
 
         cargo.args(["--keep-going", "--message-format=json-render-diagnostics"]).stderr(Stdio::inherit());
