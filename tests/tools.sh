@@ -67,10 +67,17 @@ install_test_tools() {
   fi
 }
 
+# Debian's Node.js is too old for the console's checks.
+require_node() {
+  local wanted found
+  wanted=$(sed -n 's/^ *"node": ">=\([0-9]*\)"/\1/p' cli/console/package.json)
+  found=$(as_user env node -p 'parseInt(process.versions.node)' 2>/dev/null) || found=0
+  [ "$found" -ge "$wanted" ] || fail "the tests need Node.js $wanted or later, with npm: see https://nodejs.org/en/download"
+}
+
 # Installs these packages, and what both the lints and the tests need.
 install_packages() {
-  # Debian's npm conflicts with a Node.js from elsewhere.
-  command -v npm >/dev/null || set -- "$@" nodejs npm
+  require_node
   deploy/install-packages curl git python3 python3-venv "$@"
 
   local contents

@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     # The script installs packages of Debian 12. Labs need the host's cgroups and modules, and no overlayfs below them.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host
       volumes:
         - /lib/modules:/lib/modules:ro
@@ -25,6 +25,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: ./deploy/test

@@ -182,6 +182,6 @@ export function Table({ label, columns: all, rows: unsorted, target, sort: initi
     onScroll: () => setTop(scroller.current?.scrollTop ?? 0), onFocus: () => setFocus(true), onBlur: () => setFocus(false),
   },
   h('div', { role: 'row', class: 'head' }, marks && checkbox('columnheader', 'Select all', rows, marks), columns.map(heading)),
-  h('div', { role: 'rowgroup', style: { height: rows.length * ROW_HEIGHT, paddingTop: first * ROW_HEIGHT } },
+  h('div', { role: 'rowgroup', style: { height: `${rows.length * ROW_HEIGHT}px`, paddingTop: `${first * ROW_HEIGHT}px` } },
     visible.map((row, index) => line(row, first + index))));
 }
