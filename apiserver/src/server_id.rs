@@ -1,5 +1,6 @@
 //! The ID of this API server, which names its Lease and labels some metrics (upstream's `APIServerID`).
 
+use base16ct::HexDisplay;
 use sha2::{Digest, Sha256};
 
 pub(crate) fn hostname() -> String {
@@ -22,7 +23,7 @@ pub(crate) fn of_host(host: &str) -> String {
 
 /// The value of the label `apiserver_id_hash` for a host's server.
 pub(crate) fn hash(host: &str) -> String {
-    format!("sha256:{:x}", Sha256::digest(of_host(host)))
+    format!("sha256:{:x}", HexDisplay(&Sha256::digest(of_host(host))))
 }
 
 #[cfg(test)]

@@ -142,7 +142,7 @@ mod tests {
     use k8s_openapi::api::core::v1::ConfigMap;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use serde_json::json;
 
     use super::*;
@@ -176,7 +176,7 @@ mod tests {
             cache.in_namespace("n").into_iter().filter(|one| keep(one.meta_ref().labels)).collect()
         };
         for count in (0..200).map(|round| round % 4) {
-            let text = terms.choose_multiple(&mut random, count).copied().collect::<Vec<_>>().join(",");
+            let text = terms.sample(&mut random, count).copied().collect::<Vec<_>>().join(",");
             let selector = Labels::parse(&text).unwrap();
             assert_eq!(select(&index, "n", &selector), scan(&|labels| selector.matches(labels)), "{text}");
             let required = labels(&mut random);

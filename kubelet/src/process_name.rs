@@ -36,7 +36,8 @@ fn reexec(invoked_as: &Path) -> io::Result<Infallible> {
     let variables = std::env::vars_os().chain([(INVOKED_AS.into(), invoked_as.into())]);
     let environment = variables.map(|(name, value)| [name, value].join(OsStr::new("=")));
     // `Command::exec` calls execvp, which runs the binary as a shell script under an emulator without binfmt_misc.
-    Ok(nix::unistd::execve(c"/proc/self/exe", &c_strings(arguments)?, &c_strings(environment)?)?)
+    nix::unistd::execve(c"/proc/self/exe", &c_strings(arguments)?, &c_strings(environment)?)
+        .map_err(io::Error::from)
 }
 
 fn c_strings(strings: impl Iterator<Item = OsString>) -> Result<Vec<CString>, NulError> {

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use base16ct::HexDisplay;
 use deploy::config::{ClusterConfig, Component, Registry};
 use deploy::files;
 use deploy::format::Format;
@@ -399,7 +400,7 @@ impl Lab {
         match self.name.as_str() {
             "lab" => "wlbr0".to_owned(),
             name if name.len() <= 10 => format!("wlbr-{name}"),
-            name => format!("wlbr_{:.10x}", Sha256::digest(name)),
+            name => format!("wlbr_{:x}", HexDisplay(&Sha256::digest(name)[..5])),
         }
     }
 
@@ -487,6 +488,7 @@ mod tests {
     fn long_names_get_distinct_bridges_within_the_kernels_limit() {
         let [a, b] =
             ["a", "b"].map(|end| Lab { name: format!("feature-branch-{end}"), ..Lab::example() }.bridge());
+        assert_eq!(a, "wlbr_2e17ee154c", "an existing lab has its bridge under this name");
         assert!(a != b && a.len() == 15, "{a} {b}");
     }
 

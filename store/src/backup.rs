@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use base16ct::HexDisplay;
 use bytes::{Buf, Bytes};
 use proto::etcd::SnapshotResponse;
 use sha2::{Digest, Sha256};
@@ -67,7 +68,7 @@ pub(crate) fn read(path: &Path) -> Result<(State, String), RestoreError> {
         }
         load.feed(&rest.split_to(length as usize))?;
     }
-    Ok((load.finish().ok_or(RestoreError::Damaged)?, format!("{sum:x}")))
+    Ok((load.finish().ok_or(RestoreError::Damaged)?, format!("{:x}", HexDisplay(&sum))))
 }
 
 /// Gives `put` a snapshot of these frames: magic, frames with their lengths, an empty frame, zeros up to a whole

@@ -99,7 +99,7 @@ impl Watcher {
         }
         // Both under one lock: whoever finds a pending revision relies on the watcher being in the ready queue.
         let mut watchers = self.ready_queue.watchers.lock();
-        if self.pending_from.fetch_update(Ordering::AcqRel, Ordering::Relaxed, older) == Ok(0) {
+        if self.pending_from.try_update(Ordering::AcqRel, Ordering::Relaxed, older) == Ok(0) {
             watchers.push(self.clone());
             let is_first = watchers.len() == 1;
             drop(watchers);

@@ -2,6 +2,7 @@
 //!
 //! A dated section carries the checksum of its text, so that the check needs neither tags nor history.
 
+use base16ct::HexDisplay;
 use pulldown_cmark::{Event, Parser};
 use sha2::{Digest, Sha256};
 
@@ -89,7 +90,7 @@ fn checksum(markdown: &str) -> String {
             text.split_whitespace().for_each(|word| digest.update(word));
         }
     }
-    format!("{:x}", digest.finalize())[..16].to_owned()
+    format!("{:x}", HexDisplay(&digest.finalize()))[..16].to_owned()
 }
 
 #[cfg(test)]

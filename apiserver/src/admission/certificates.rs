@@ -43,8 +43,7 @@ fn decode(attribute: &AttributeTypeAndValue<'_>) -> Result<String, String> {
     match attribute.attr_value().tag() {
         Tag::TeletexString => Ok(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
-            let units: Vec<_> =
-                bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+            let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
             Ok(String::from_utf16_lossy(&units).trim_end_matches('\0').to_owned())
         }
         _ => attribute.as_str().map(str::to_owned).map_err(|error| error.to_string()),

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use api::json::JsonExt;
+use base16ct::HexDisplay;
 use bytes::Bytes;
 use http::{StatusCode, header};
 use serde_json::{Value, json};
@@ -173,7 +174,7 @@ pub(crate) fn merge_v2(local: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
 pub(crate) fn merge_v3(local: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
     let Ok(mut index) = serde_json::from_slice::<Value>(&local) else { return local };
     for (one, text) in delegates.iter().filter_map(|one| Some((one, one.openapi_v3()?))) {
-        let url = format!("/openapi/v3/{}?hash={:X}", one.path(), Sha256::digest(text));
+        let url = format!("/openapi/v3/{}?hash={:X}", one.path(), HexDisplay(&Sha256::digest(text)));
         index["paths"][one.path()] = json!({"serverRelativeURL": url});
     }
     index.to_string().into_bytes()

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use base16ct::HexDisplay;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use process::Reloading;
@@ -261,7 +262,7 @@ fn subject(leaf: &[u8]) -> Option<User> {
         [uid] => uid.as_str().ok().filter(|uid| !uid.is_empty())?,
         _ => return None,
     };
-    let id = format!("X509SHA256={:x}", Sha256::digest(leaf));
+    let id = format!("X509SHA256={:x}", HexDisplay(&Sha256::digest(leaf)));
     let extra = [("authentication.kubernetes.io/credential-id".to_owned(), vec![id])];
     Some(User { name: name.to_owned(), uid: uid.to_owned(), groups, extra: extra.into() })
 }

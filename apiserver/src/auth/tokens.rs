@@ -215,7 +215,7 @@ impl Tokens {
         let cutoff = if claims.is_legacy { i64::MAX } else { now - LEEWAY };
         let exists = async |kind: &'static str, namespace: &str, wanted: &Reference| {
             // A legacy token has no Secret UID, and is compared with the Secret's copy instead.
-            let uid = Some(wanted.uid.as_str()).filter(|_| !claims.is_legacy || kind != "secrets");
+            let uid = (!claims.is_legacy || kind != "secrets").then_some(wanted.uid.as_str());
             let object = find(store, caches, kind, namespace, &wanted.name).await;
             let object = object.filter(|object| is_alive(&object.metadata(), uid, cutoff));
             object.ok_or_else(|| "service account token has been invalidated".to_owned())

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use process::Drain;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, sleep_until};
 
 use super::limits::{PerUserLimit, Permit};

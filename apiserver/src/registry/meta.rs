@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use api::Resource;
 use api::json::{JsonExt, entries, list};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Map, Value};
 
 use crate::clock;

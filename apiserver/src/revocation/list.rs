@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use base16ct::HexDisplay;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
@@ -60,7 +61,7 @@ impl RevocationList {
         let Ok((_, certificate)) = X509Certificate::from_der(leaf) else { return true };
         let user = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
         let Some(entries) = user.and_then(|user| self.0.get(user)) else { return false };
-        let own_key = format!("{:x}", Sha256::digest(certificate.public_key().raw));
+        let own_key = format!("{:x}", HexDisplay(&Sha256::digest(certificate.public_key().raw)));
         entries.iter().any(|entry| match &entry.public_key {
             Some(key) => key.eq_ignore_ascii_case(&own_key),
             None => issued_at(&certificate) <= entry.time.as_second(),

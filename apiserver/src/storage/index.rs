@@ -160,7 +160,7 @@ mod tests {
     use api::json::JsonExt;
     use proto::kv::KeyValue;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use serde_json::{Value, json};
 
     use super::*;

@@ -165,7 +165,7 @@ impl WaitArgs {
                     let now: Value =
                         serde_json::from_slice(&json).context("the server's response is not JSON")?;
                     let is_another = now["metadata"]["uid"] != info.object["metadata"]["uid"];
-                    Some(now).filter(|_| !is_another || !matches!(condition, WaitCondition::Delete))
+                    (!is_another || !matches!(condition, WaitCondition::Delete)).then_some(now)
                 }
                 Err(error) if error.is_not_found() => None,
                 Err(Error::Unreachable(_)) => object,

@@ -84,7 +84,7 @@ fn of_template(facts: &Facts, namespace: &str, title: &str) -> Option<Vec<String
             .map(|path| format!("{path}: {} -> {}", show(before.get(*path)), show(after.get(*path)))),
     );
     lines.extend((paths.len() > MAX_FIELDS).then(|| format!("and {} more fields", paths.len() - MAX_FIELDS)));
-    Some(lines).filter(|_| !paths.is_empty())
+    (!paths.is_empty()).then_some(lines)
 }
 
 fn earlier_revisions<'a>(facts: &'a Facts, workload: &Value) -> Vec<Revision<'a>> {

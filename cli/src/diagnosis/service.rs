@@ -183,7 +183,7 @@ fn unmatched_port(service: &Value, ports: &[&Value], slices: &[&Value]) -> Optio
     )
     .evidence(&format!("their ports are named {}", quote_names(offered.iter().map(|(name, _)| *name))))
     .remedy("Give the port the same name and protocol in the Service and in its endpoints.");
-    Some(cause).filter(|_| service.text("spec.clusterIP") != "None")
+    (service.text("spec.clusterIP") != "None").then_some(cause)
 }
 
 /// Returns a suspicion if the Service balances between pods that call themselves different applications.
@@ -196,8 +196,8 @@ fn several_applications(service: &Value, endpoints: &[&Value]) -> Option<Cause> 
 
     let cause = too_wide(service)
         .evidence(&format!("their label {label} has the values {}", quote_names(values.into_iter())));
-    Some(Cause { clues: vec!["RequestsFail".to_owned()], ..cause.severity(Severity::Suspected) })
-        .filter(|_| service.text("spec.clusterIP") != "None")
+    let cause = Cause { clues: vec!["RequestsFail".to_owned()], ..cause.severity(Severity::Suspected) };
+    (service.text("spec.clusterIP") != "None").then_some(cause)
 }
 
 /// Notes a Service that balances between the pods of several workloads, as for a canary or by mistake.

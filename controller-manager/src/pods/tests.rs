@@ -6,7 +6,7 @@ use api::quota;
 use client::{Cached, Object};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::*;
@@ -82,7 +82,7 @@ fn random_pod(random: &mut StdRng) -> Value {
         ("status.extendedResourceClaimStatus", json!({"resourceClaimName": "y"})),
     ];
     let (pod, count) = (typical("p", random.random_range(1..200)), random.random_range(0..8));
-    changes.choose_multiple(random, count).fold(pod, |pod, (path, value)| with(&pod, path, value.clone()))
+    changes.sample(random, count).fold(pod, |pod, (path, value)| with(&pod, path, value.clone()))
 }
 
 /// What controllers read from the shared parts.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 /// The mean time between the retries of one namespace.
@@ -25,7 +25,7 @@ impl<K: Clone + Ord> Rejections<K> {
     }
 
     /// Notes a forbidden sync. Returns the delay of its retry, unless that is left to the work queue.
-    pub(super) fn insert(&mut self, namespace: &str, key: &K, random: &mut impl Rng) -> Option<Duration> {
+    pub(super) fn insert(&mut self, namespace: &str, key: &K, random: &mut impl RngExt) -> Option<Duration> {
         let keys = self.0.entry(namespace.to_owned()).or_default();
         keys.insert(key.clone());
 
@@ -36,13 +36,13 @@ impl<K: Clone + Ord> Rejections<K> {
     }
 
     /// Notes a successful sync. If the key's last one was forbidden, returns others that are worth a retry now.
-    pub(super) fn remove(&mut self, namespace: &str, key: &K, random: &mut impl Rng) -> Vec<K> {
+    pub(super) fn remove(&mut self, namespace: &str, key: &K, random: &mut impl RngExt) -> Vec<K> {
         let Some(keys) = self.0.get_mut(namespace) else { return Vec::new() };
         if !keys.remove(key) {
             return Vec::new();
         }
 
-        let woken = keys.iter().choose_multiple(random, WOKEN_BY_SUCCESS).into_iter().cloned().collect();
+        let woken = keys.iter().sample(random, WOKEN_BY_SUCCESS).into_iter().cloned().collect();
         if keys.is_empty() {
             self.0.remove(namespace);
         }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use base16ct::HexDisplay;
 use process::AtomicFile;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -135,7 +136,8 @@ impl PullRecords {
 /// The hashes that identify a credential: by its contents, and by its Secret in case the password is rotated.
 fn hashes(wanted: &str, credential: Option<&Credential>) -> Vec<String> {
     let hash = |parts: &[&str]| {
-        format!("{:x}", Sha256::digest(serde_json::json!([name::repository(wanted), parts]).to_string()))
+        let digest = Sha256::digest(serde_json::json!([name::repository(wanted), parts]).to_string());
+        format!("{:x}", HexDisplay(&digest))
     };
     // What the node's own credentials have pulled is open to all its pods.
     let Some(Credential { source: Source::Object(uid), auth }) = credential else { return vec![hash(&[])] };

@@ -6,6 +6,7 @@ use std::io::{Seek, Write};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use base16ct::HexDisplay;
 use deploy::node::runtime::images::qualified;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -114,7 +115,7 @@ impl Layout {
 
     /// A hash that identifies the images and their names.
     pub(super) fn id(&self) -> Result<String> {
-        Ok(format!("{:x}", Sha256::digest(self.get(INDEX)?.text()?)))
+        Ok(format!("{:x}", HexDisplay(&Sha256::digest(self.get(INDEX)?.text()?))))
     }
 
     /// The images' names, if each has one.
@@ -189,7 +190,8 @@ impl Layout {
     }
 
     fn add_json(&mut self, kind: &str, text: &str) -> Result<Value> {
-        Ok(self.add(kind, &format!("sha256:{:x}", Sha256::digest(text)), Blob::spool(text.as_bytes())?))
+        let digest = format!("sha256:{:x}", HexDisplay(&Sha256::digest(text)));
+        Ok(self.add(kind, &digest, Blob::spool(text.as_bytes())?))
     }
 }
 

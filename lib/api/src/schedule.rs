@@ -209,8 +209,7 @@ pub fn zone(name: &str) -> Result<TimeZone, String> {
     let is_plain = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
     let unknown = || format!("unknown time zone {name}");
     let path = Path::new("/usr/share/zoneinfo").join(name);
-    let data =
-        Some(path).filter(|_| is_plain).and_then(|path| std::fs::read(path).ok()).ok_or_else(unknown)?;
+    let data = is_plain.then_some(path).and_then(|path| std::fs::read(path).ok()).ok_or_else(unknown)?;
     TimeZone::tzif(name, &data).map_err(|_| unknown())
 }
 

@@ -47,7 +47,7 @@ pub fn yaml_hint(part: &str, message: &str) -> &'static str {
 
 /// Decodes UTF-16 up to the first error. Also returns whether all of it was valid.
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let units = bytes.as_chunks().0.iter().copied().map(unit);
     let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
     let is_whole = text.encode_utf16().count() * 2 == bytes.len();
     (text, is_whole)

@@ -8,7 +8,7 @@ use client::Key;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use crate::balancer::Balancers;

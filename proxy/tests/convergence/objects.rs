@@ -1,6 +1,6 @@
 //! Objects of every kind that the proxy reads, and random changes to them. Few names and addresses make them conflict.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 

@@ -146,8 +146,7 @@ impl<'a> Field<'a> {
     /// Lists and objects are not shown: they may be long, or hold a key.
     pub(super) fn error(&self, cause: Cause, why: &str) {
         let is_shown = self.is_set() && !self.value.is_object() && !self.value.is_array();
-        let shown =
-            Some(self.value).filter(|_| is_shown && matches!(cause, Cause::Invalid | Cause::Duplicate));
+        let shown = (is_shown && matches!(cause, Cause::Invalid | Cause::Duplicate)).then_some(self.value);
         self.add(&FieldError::new(cause, &self.path, shown, why));
     }
 

@@ -215,7 +215,7 @@ impl Extender {
         candidates: &[Victims],
         pods: &BTreeMap<String, Raw>,
     ) -> Result<Vec<Victims>, Error> {
-        let args = wire::preemption_args(pod, candidates, Some(pods).filter(|_| !self.caches_nodes));
+        let args = wire::preemption_args(pod, candidates, (!self.caches_nodes).then_some(pods));
         let body = self.endpoint.post(verb, args).await?;
         let mut result = wire::preemption_result(&body).map_err(|error| self.endpoint.malformed(error))?;
         for one in &result {

@@ -12,7 +12,7 @@ use raft::eraftpb::{
 };
 use raft::{Config, Progress, ProgressState, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use thiserror::Error;
 
 use super::duplicates::DuplicateFilter;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nix::sched::{CloneFlags, unshare};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::segment::HEADER;
 use super::{Load, Wal, WalError, segment_path};

@@ -9,7 +9,7 @@ use proto::etcd::kv_client::KvClient;
 use proto::etcd::maintenance_client::MaintenanceClient;
 use proto::etcd::{PutRequest, SnapshotRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -10,7 +10,7 @@ use proto::etcd::kv_client::KvClient;
 use proto::etcd::maintenance_client::MaintenanceClient;
 use proto::etcd::{CompactionRequest, StatusRequest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};

@@ -9,7 +9,7 @@ use proto::etcd::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use crate::examples::{self, Example};
@@ -143,7 +143,7 @@ fn of_example(example: &'static Example, fields: &[Rc<Field>], random: &mut StdR
     for _ in 0..if numbers.len() > 1 { COMBINATIONS } else { 0 } {
         let count = random.random_range(2..=3);
         let (mut names, mut changes) = (Vec::new(), Vec::new());
-        for &field in numbers.choose_multiple(random, count).collect::<Vec<_>>() {
+        for &field in numbers.sample(random, count).collect::<Vec<_>>() {
             let (name, value) =
                 values::of(field.class).choose(random).expect("every class has values").clone();
             names.push(format!("{} = {name}", field.pointer));

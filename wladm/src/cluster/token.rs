@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use client::{Client, ListOptions, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use rand::Rng;
+use rand::RngExt;
 
 use super::record::named;
 use super::{NAMESPACE, shared_keys};

@@ -201,7 +201,7 @@ impl Volume {
 
     /// The bound claim. That of a released volume is gone, and another may have its name.
     pub(crate) fn claim(&self) -> Option<Key> {
-        let claim = Some(&self.0["spec"]["claimRef"]).filter(|_| !self.is_released())?;
+        let claim = (!self.is_released()).then(|| &self.0["spec"]["claimRef"])?;
         Some(Key::new(claim["namespace"].as_str()?, claim["name"].as_str()?))
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use base16ct::HexDisplay;
 use sha2::{Digest, Sha256};
 
 use super::hosts::Host;
@@ -24,7 +25,7 @@ pub(super) fn prepare(root: &Path, cache: &Path, host: &Host) -> Result<PathBuf>
         inputs
             .update(fs::read(scripts.join(name)).with_context(|| format!("cannot read xtask/guest/{name}"))?);
     }
-    let inputs = format!("{:x}", inputs.finalize());
+    let inputs = format!("{:x}", HexDisplay(&inputs.finalize()));
     let image = cache.join("images").join(host.name);
     let (stamp, tree) = (image.join("inputs.sha256"), image.join("tree"));
     if fs::read_to_string(&stamp).is_ok_and(|built| built == inputs) {

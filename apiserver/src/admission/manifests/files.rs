@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use base16ct::HexDisplay;
 use sha2::{Digest, Sha256};
 
 /// The size of all manifests of one plugin.
@@ -37,7 +38,7 @@ pub(super) fn hash(files: &[(PathBuf, String)]) -> String {
         hash.update(text);
         hash.update([0_u8]);
     }
-    format!("sha256:{:x}", hash.finalize())
+    format!("sha256:{:x}", HexDisplay(&hash.finalize()))
 }
 
 fn is_manifest(path: &Path) -> bool {

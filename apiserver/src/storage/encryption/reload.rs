@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::Resource;
 use arc_swap::ArcSwap;
+use base16ct::HexDisplay;
 use futures_util::future::join_all;
 use process::{Drain, Health};
 use sha2::{Digest, Sha256};
@@ -128,5 +129,5 @@ async fn refresh_plugins(encryption: &Encryption) -> Result<(), String> {
 }
 
 fn hash(text: &str) -> String {
-    format!("sha256:{:x}", Sha256::digest(text))
+    format!("sha256:{:x}", HexDisplay(&Sha256::digest(text)))
 }

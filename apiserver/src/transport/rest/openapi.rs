@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::Resource;
 use axum::body::Body;
 use axum::response::Response;
+use base16ct::HexDisplay;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -206,7 +207,7 @@ fn custom_order(resource: &Resource) -> Option<[&String; 3]> {
 }
 
 fn compress(text: Vec<u8>) -> Result<Document, Error> {
-    let etag = format!("\"{:X}\"", Sha256::digest(&text)).try_into().map_err(Error::internal)?;
+    let etag = format!("\"{:X}\"", HexDisplay(&Sha256::digest(&text))).try_into().map_err(Error::internal)?;
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(4));
     let compressed = encoder.write_all(&text).and_then(|()| encoder.finish());
     Ok(Document { text: compressed.map_err(Error::internal)?.into(), etag })

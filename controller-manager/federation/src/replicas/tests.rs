@@ -1,7 +1,7 @@
 //! Tables of failover and surplus, and seeded properties of both.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use super::divide::{adjust, divide};

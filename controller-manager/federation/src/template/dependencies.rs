@@ -11,7 +11,7 @@ use crate::kinds::{CONFIG_MAP, Id, Kind, SECRET, SERVICE_ACCOUNT};
 pub(super) fn of(id: &Id, object: &Value) -> Vec<Id> {
     let spec = match id.kind().pod_spec {
         Some(pointer) => object.pointer(pointer),
-        None => Some(object).filter(|_| id.kind() == SERVICE_ACCOUNT),
+        None => (id.kind() == SERVICE_ACCOUNT).then_some(object),
     };
     let mut dependencies = BTreeSet::new();
     let mut add = |kind: &'static Kind, name: &Value| {

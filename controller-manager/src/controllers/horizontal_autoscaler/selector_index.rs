@@ -57,7 +57,7 @@ fn entry(namespace: &str, label: &str, value: &str) -> String {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 
@@ -70,7 +70,7 @@ mod tests {
             let key = Key::new("ns", random.random_range(0..20).to_string());
             let terms = ["a=0", "a=1", "b in (0,2)", "b=1", "a!=1", "b", "!a"];
             let count = random.random_range(0..3);
-            let text = Vec::from_iter(terms.choose_multiple(&mut random, count).copied()).join(",");
+            let text = Vec::from_iter(terms.sample(&mut random, count).copied()).join(",");
             let selector = (count > 0).then(|| Labels::parse(&text).unwrap());
             index.set(&key, selector.as_ref());
             selectors.insert(key, selector);

@@ -50,7 +50,7 @@ fn assignment(objects: &[Value]) -> Option<Assignment> {
             let own = of("EndpointSlice").filter(|one| one["metadata"]["namespace"] == *key.namespace);
             own.map(|one| Arc::new(parse(one))).collect()
         },
-        reserved_ports: &[6443..=6444],
+        reserved_ports: &[6443..=6444, 10250..=10250],
     });
     assignments.remove(&services[0].key())
 }

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, pending};
 use parking_lot::Mutex;
 use process::Drain;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::routes::state::{Shared, State};

@@ -88,7 +88,12 @@ impl Fixture {
     fn build(&mut self) -> (Table, Report) {
         plan::build(
             &self.cluster,
-            &Ports { http: 80, https: 443, gateway: vec![8000..=8999], dedicated: self.target_ports.clone() },
+            &Ports {
+                http: 80,
+                https: 443,
+                gateway: vec![8000..=8499, 8500..=8999],
+                dedicated: self.target_ports.clone(),
+            },
             self.is_exclusive,
             &mut self.cache,
         )

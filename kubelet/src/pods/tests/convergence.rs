@@ -5,7 +5,7 @@ use client::{ListOptions, Page, RawEvent, RawKind, WriteOptions};
 use futures_util::future::{BoxFuture, ok};
 use futures_util::{FutureExt, StreamExt, stream};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

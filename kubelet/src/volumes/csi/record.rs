@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use base16ct::HexDisplay;
 use process::AtomicFile;
 use sha2::{Digest, Sha256};
 use tracing::warn;
@@ -50,7 +51,7 @@ impl Record {
 }
 
 pub(super) fn sha256(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    format!("{:x}", HexDisplay(&Sha256::digest(text)))
 }
 
 /// The paths below the kubelet's root directory. All methods that touch the disk block.

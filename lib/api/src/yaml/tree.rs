@@ -296,8 +296,7 @@ impl Builder<'_> {
     fn fill(&mut self, map: &mut Map<String, Value>, at: usize, depth: usize) -> Result<(), YamlError> {
         let nodes = self.nodes;
         let Content::Map(entries) = &nodes[at].content else { return Ok(()) };
-        for entry in entries.chunks_exact(2) {
-            let (key, value) = (entry[0], entry[1]);
+        for &[key, value] in entries.as_chunks().0 {
             if matches!(nodes[key].content, Content::Merge) {
                 self.merge(map, value, depth)?;
                 continue;

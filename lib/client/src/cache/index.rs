@@ -130,7 +130,7 @@ mod tests {
 
     use k8s_openapi::api::core::v1::ConfigMap;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

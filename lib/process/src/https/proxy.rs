@@ -52,7 +52,7 @@ fn choose(
         _ => return Ok(None),
     };
     let Some(found) =
-        Matcher::builder().all(url.clone()).build().intercept(server).filter(|found| {
+        Matcher::builder().all(url.clone()).build_lossy().intercept(server).filter(|found| {
             matches!(found.uri().scheme_str(), Some("http" | "https" | "socks5" | "socks5h"))
         })
     else {
@@ -68,8 +68,8 @@ fn choose(
     let list =
         excluded.iter().map(|item| item.trim_start_matches('*')).filter(|item| !is_for_subdomains(item));
     let list = list.collect::<Vec<_>>().join(",");
-    let is_excluded =
-        excluded.contains(&"*") || Matcher::builder().all(url).no(list).build().intercept(server).is_none();
+    let is_excluded = excluded.contains(&"*")
+        || Matcher::builder().all(url).no(list).build_lossy().intercept(server).is_none();
     Ok((!is_excluded).then_some(found))
 }
 

@@ -198,7 +198,7 @@ fn separate_operands(mut words: Vec<Word>) -> Vec<Word> {
 mod tests {
     use clap::Parser;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::{built, words};
 

@@ -12,7 +12,7 @@ use proto::etcd::{
     TxnRequest,
 };
 use proto::kv::KeyValue;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 

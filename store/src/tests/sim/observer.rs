@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use proto::etcd::{WatchCreateRequest, WatchResponse};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::machine::Running;

@@ -1,7 +1,7 @@
 //! The fault schedule: a list that a seed determines, and that can be minimized.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::disk::DiskFault;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use proto::etcd::Member;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::client::{Client, LeaseDeadlines};
 use super::history::{self, Operation};

@@ -2,7 +2,7 @@
 //! made from, so all control planes see without running Helm that it is current.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Permissions};
+use std::fs::Permissions;
 use std::io::{Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -147,7 +147,7 @@ impl Chart {
         for (name, stamp) in &listing.files {
             stamp.as_ref().map_err(|why| anyhow!("cannot read {name} of the chart: {why}"))?;
             digest.update(format!("\0{name}\0"));
-            std::io::copy(&mut File::open(listing.path(name))?, &mut digest)?;
+            digest.update(std::fs::read(listing.path(name))?);
         }
         Ok(hex(&digest.finalize()))
     }

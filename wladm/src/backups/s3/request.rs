@@ -170,7 +170,8 @@ impl Retry {
 fn choose_proxy(proxy: &HttpProxy, endpoint: &Uri) -> Proxy {
     let url = if endpoint.scheme_str() == Some("https") { &proxy.https } else { &proxy.http };
     let direct = format!("localhost,127.0.0.0/8,::1,{}", proxy.no_proxy.join(",").replace("*.", "."));
-    let applies =
-        |url: &String| Matcher::builder().all(url.clone()).no(direct).build().intercept(endpoint).is_some();
+    let applies = |url: &String| {
+        Matcher::builder().all(url.clone()).no(direct).build_lossy().intercept(endpoint).is_some()
+    };
     url.clone().filter(applies).map_or(Proxy::Direct, Proxy::Url)
 }

@@ -91,7 +91,7 @@ mod tests {
     async fn stalls_after(pass: Pass, source: Option<u64>, target: Option<u64>, sent: u64) -> Option<u64> {
         let meter = Meter::default();
         let report = async {
-            for second in 1.. {
+            for second in 1..u64::MAX {
                 meter.source.sent.set(sent * second);
                 meter.source.work.set(source.map(|bytes| bytes * second));
                 meter.target.work.set(target.map(|bytes| bytes * second));

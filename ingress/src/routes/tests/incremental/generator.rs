@@ -3,7 +3,7 @@
 use client::{Key, RawKind};
 use k8s_openapi::ByteString;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::routes::objects::copies;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::Key;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 
 use self::generator::{Generator, Step};
@@ -204,7 +204,7 @@ fn a_namespaces_limit_goes_by_age_although_objects_are_built_one_by_one() {
 
 impl Controller {
     fn new(is_exclusive: bool) -> Self {
-        let ports = Ports { http: 80, https: 443, gateway: vec![8000..=8999], dedicated: None };
+        let ports = Ports { http: 80, https: 443, gateway: vec![8000..=8499, 8500..=8999], dedicated: None };
         let mut controller = Self {
             state: State::default(),
             leader: Leader { shared: Default::default(), ports, has_load_balancer: false },

@@ -2,7 +2,7 @@
 
 use client::Key;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::routes::tests::gateway::with_listeners;

@@ -16,7 +16,7 @@ use client::transport::{EventStream, Transport, Write};
 use client::{ListOptions, Page, Raw, RawEvent, RawKind, Target, WriteOptions};
 use futures_util::{StreamExt, stream};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use client::Object;
 use k8s_openapi::api::core::v1::Pod;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use self::objects::{NAMESPACES, NODES, pick};

@@ -1,7 +1,7 @@
 //! Random nodes and pods from so few values that their rules collide.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::local_volume::MOVING_TO;
 use k8s_openapi::api::core::v1::Node;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::volumes::journal::Journal;
 use crate::volumes::model::Volume;
