@@ -1,7 +1,7 @@
 // Delete and restart, of one object or of many after one confirmation. Both name the UID, so that they cannot hit a successor.
 
 import { h } from 'preact';
-import { useEffect, useMemo, useState } from 'preact/hooks';
+import { useLayoutEffect, useMemo, useState } from 'preact/hooks';
 import { ApiError, call, pathOf } from '../cluster/api.js';
 import { patchSpec, readSame } from '../cluster/edit.js';
 import { count, counted, printable, title } from '../model/format.js';
@@ -103,7 +103,8 @@ function Batch({ operation, subjects, onDone }) {
   const { verb, doing, isDangerous } = operation;
   const [left, setLeft] = useState(/** @type {Remainder[]} */ (subjects.map((subject) => ({ subject }))));
   const abort = useMemo(() => new AbortController(), []);
-  useEffect(() => () => abort.abort(), []);
+  // The cleanup of useEffect would run a frame after Cancel, when further requests have started.
+  useLayoutEffect(() => () => abort.abort(), []);
 
   const act = async () => {
     const rest = await runAll(operation, left.map(({ subject }) => subject), abort.signal, (subject) => onDone?.(subject));
