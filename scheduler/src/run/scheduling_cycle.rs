@@ -46,6 +46,8 @@ impl Scheduler {
                 self.end_attempt(&mut self.shared.lock(), pod.clone(), started_at, attempted);
             }
             metrics::record_pending(self.shared.lock().queue.counts());
+            // The lock is not fair, so a backlog of pods would starve the watches and the bindings.
+            self.shared.lock().yield_to_waiters();
             let unconfirmed = self.repeat_unconfirmed();
             let BatchEnd::Idle(idle) = end else {
                 tokio::task::yield_now().await;

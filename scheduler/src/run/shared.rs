@@ -32,6 +32,13 @@ pub(super) struct StateGuard<'a> {
     queue_changed: &'a Notify,
 }
 
+impl StateGuard<'_> {
+    /// Hands the lock to a waiting thread, if there is one, and takes it again.
+    pub(super) fn yield_to_waiters(&mut self) {
+        MutexGuard::bump(&mut self.state);
+    }
+}
+
 impl Shared {
     pub(super) fn new(state: State) -> Self {
         Self {
