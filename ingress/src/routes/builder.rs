@@ -50,7 +50,7 @@ impl Builder {
         let launched = Instant::now();
         loop {
             let started = Instant::now();
-            let Some(built) = self.try_build() else {
+            let Some(pause) = self.try_build() else {
                 if is_first && launched.elapsed() >= RESTORE_DELAY && shared.state.lock().restore() {
                     continue;
                 }
@@ -66,7 +66,7 @@ impl Builder {
             }
             shared.changed.send_replace(());
             // A stream of changes takes at most half of the thread. Endpoints change without a build.
-            sleep(took.max(pause_after(built))).await;
+            sleep(took.max(pause)).await;
             shared.stale.notified().await;
         }
     }
@@ -82,8 +82,8 @@ impl Builder {
         publish::send(&self.controller.client, writes).await;
     }
 
-    /// Returns how many objects were built; `None` if the table cannot be served yet.
-    fn try_build(&mut self) -> Option<usize> {
+    /// Returns the pause before the next build; `None` if the table cannot be served yet.
+    fn try_build(&mut self) -> Option<Duration> {
         let Controller { shared, client, server, drain, occupancy } = &self.controller;
         let (started, mut state) = (Instant::now(), shared.state.lock());
         state.is_served = false;
@@ -94,7 +94,7 @@ impl Builder {
 
         let State { cluster, cache, plan, .. } = &mut *state;
         plan.update(cluster, &self.ports, shared.is_exclusive, cache, &mut self.changes);
-        self.fetchers.reconcile(&self.changes.referents, &mut state, shared, client, drain);
+        let is_fetching = self.fetchers.reconcile(&self.changes.referents, &mut state, shared, client, drain);
 
         let may_wait = started < *self.startup_deadline.get_or_insert(started + FIRST_FETCH_TIMEOUT);
         let awaits_referents = may_wait && self.fetchers.are_pending(&state);
@@ -108,7 +108,8 @@ impl Builder {
         }
 
         let changes = std::mem::take(&mut self.changes);
-        let built = plan.count_built(&changes);
+        // Routes are closed until their new referents are read, so the next build must not wait.
+        let pause = if is_fetching { Duration::ZERO } else { pause_after(plan.count_built(&changes)) };
         if cluster.role != Role::Controller {
             self.controller.yield_ports(cluster);
             match changes.is_whole {
@@ -124,7 +125,7 @@ impl Builder {
         debug!(ports = ?plan.report.ports, is_whole = changes.is_whole, took = ?started.elapsed(), "replaced the routing table");
         *is_served = true;
         *served_ports = Some(plan.report.ports.clone());
-        Some(built)
+        Some(pause)
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) struct Fetchers(BTreeMap<Referent, Drain>);
 
 impl Fetchers {
     /// Starts or stops the task of each of `referents`, as the plan needs it. What a stopped task has read is dropped.
+    /// Returns whether one has started.
     pub(super) fn reconcile(
         &mut self,
         referents: &BTreeSet<Referent>,
@@ -31,10 +32,12 @@ impl Fetchers {
         shared: &Arc<Shared>,
         client: &Client,
         drain: &Drain,
-    ) {
+    ) -> bool {
+        let mut has_started = false;
         for referent in referents {
             if cluster.is_fetched(referent) && plan.report.referents.contains_key(referent) {
                 self.0.entry(referent.clone()).or_insert_with(|| {
+                    has_started = true;
                     let task = drain.child();
                     task.spawn_until_drain("fetch", poll(referent.clone(), shared.clone(), client.clone()));
                     task
@@ -44,6 +47,7 @@ impl Fetchers {
                 cluster.referenced.remove(referent);
             }
         }
+        has_started
     }
 
     /// Whether some referent is not read yet.

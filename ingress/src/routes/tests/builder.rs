@@ -108,6 +108,18 @@ async fn only_a_large_build_delays_the_next() {
 
         add(&controller, &ingress(1001)).await;
         assert_eq!(built(), 1002);
+
+        // A route is closed until a build has its new referent.
+        let mut guarded = ingress(0);
+        guarded["metadata"]["annotations"] = json!({
+            "nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "users",
+        });
+        let list = (1..1000).map(ingress).chain([guarded]).map(|it| it.to_string().into()).collect();
+        controller.shared.apply(Kind::Ingress, &ReflectorEvent::Replaced(list, String::new()));
+        sleep(Duration::from_millis(1)).await;
+        let before = built();
+        add(&controller, &ingress(1000)).await;
+        assert_eq!(built(), before + 1);
     };
     tokio::select! {
         () = builder.run(Health::new().check("table")) => unreachable!(),
