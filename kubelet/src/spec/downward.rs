@@ -48,30 +48,10 @@ pub(crate) fn field(pod: &Pod, path: &str, downward: &DownwardContext) -> Result
     })
 }
 
-/// `key="value"` lines in the order of the keys.
+/// `key="value"` lines in the order of the keys. Readers of these files unquote by Go's rules.
 fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines = map.into_iter().flatten().map(|(key, value)| format!("{key}={}", quote_go(value)));
+    let lines = map.into_iter().flatten().map(|(key, value)| format!("{key}={}", api::quoted(value)));
     lines.collect::<Vec<_>>().join("\n")
-}
-
-/// A Go string literal: readers of these files unquote by Go's rules, which have no `\u{1b}`.
-fn quote_go(value: &str) -> String {
-    // Rust escapes what is not printable, and combining marks only at the start of a string.
-    let is_printable = |character: char| format!(" {character}").escape_debug().count() == 2;
-    let mut text = String::from('"');
-    for character in value.chars() {
-        let code = u32::from(character);
-        match character {
-            '"' | '\\' => text.extend(['\\', character]),
-            '\x07'..='\r' => text.extend(['\\', char::from(b"abtnvfr"[code as usize - 7])]),
-            ' '..='~' => text.push(character),
-            _ if character.is_ascii() => text.push_str(&format!("\\x{code:02x}")),
-            _ if is_printable(character) => text.push(character),
-            _ if code <= 0xffff => text.push_str(&format!("\\u{code:04x}")),
-            _ => text.push_str(&format!("\\U{code:08x}")),
-        }
-    }
-    text + "\""
 }
 
 /// The value of a container's request or limit, in units of the divisor, rounded up.
@@ -159,10 +139,10 @@ mod tests {
     #[test]
     fn values_are_quoted_as_go_strings() {
         assert_eq!(
-            quote_go("it's\n\t\x07\x1b\0\\\u{a0}\u{e0001}"),
+            api::quoted("it's\n\t\x07\x1b\0\\\u{a0}\u{e0001}"),
             r#""it's\n\t\a\x1b\x00\\\u00a0\U000e0001""#
         );
-        assert_eq!(quote_go("ä e\u{301}"), "\"ä e\u{301}\"");
+        assert_eq!(api::quoted("ä e\u{301}"), "\"ä e\u{301}\"");
     }
 
     #[test]

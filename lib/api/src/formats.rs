@@ -3,6 +3,9 @@
 
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::LazyLock;
+
+use regex_syntax::hir::{Class, ClassUnicode, Hir, HirKind};
 
 /// A validator: returns the violations of a string.
 pub(crate) type Format = fn(&str) -> Vec<String>;
@@ -339,7 +342,7 @@ pub(crate) fn domain_name(text: &str) -> Vec<String> {
 }
 
 /// Quotes a string as Go's `%q` does.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let mut out = String::from('"');
     for character in text.chars() {
         let code = u32::from(character);
@@ -351,15 +354,25 @@ pub(crate) fn quoted(text: &str) -> String {
             '"' | '\\' | '\n' | '\r' | '\t' => out.extend(character.escape_default()),
             ' '..='~' => out.push(character),
             _ if code < 0x20 || code == 0x7f => out.push_str(&format!("\\x{code:02x}")),
-            // The leading letter keeps `escape_debug` from escaping combining marks.
-            _ if format!("a{character}").escape_debug().count() == 2 => {
-                out.push(character);
-            }
+            _ if is_printable(character) => out.push(character),
             _ if code > 0xffff => out.push_str(&format!("\\U{code:08x}")),
             _ => out.push_str(&format!("\\u{code:04x}")),
         }
     }
     out + "\""
+}
+
+/// Go's `unicode.IsPrint` beyond ASCII: letters, marks, numbers, punctuation and symbols.
+fn is_printable(character: char) -> bool {
+    static PRINTABLE: LazyLock<ClassUnicode> =
+        LazyLock::new(|| match regex_syntax::parse(r"[\pL\pM\pN\pP\pS]").map(Hir::into_kind) {
+            Ok(HirKind::Class(Class::Unicode(class))) => class,
+            _ => unreachable!("the pattern is a class"),
+        });
+
+    let ranges = PRINTABLE.ranges();
+    let next = ranges.partition_point(|range| range.end() < character);
+    ranges.get(next).is_some_and(|range| range.start() <= character)
 }
 
 /// Percent-encodes each byte but RFC 3986's unreserved characters and those of `also_plain`.
