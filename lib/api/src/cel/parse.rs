@@ -29,7 +29,10 @@ pub(super) fn parse(dialect: Dialect, text: &str) -> Result<(IdedExpr, SourceInf
     static WITH_BINDINGS: LazyLock<Env> = LazyLock::new(|| with_macros(&[("bind", 3, bind)]));
     let env = if dialect == Dialect::Standard { &STANDARD } else { &WITH_BINDINGS };
     env.parser().max_recursion_depth(MAX_DEPTH as u16).parse_with_source_info(text).map_err(|errors| {
-        let is_too_deep = |error: &&ParseError| error.msg.contains("msg: \"Recursion limit of ");
+        let is_too_deep = |error: &&ParseError| {
+            // The crate reports its limit directly, or inside an error of its parser generator.
+            error.msg.starts_with("Recursion limit of ") || error.msg.contains("msg: \"Recursion limit of ")
+        };
         if let Some(error) = errors.errors.iter().find(is_too_deep) {
             return vec![Issue::at(error.pos.0, error.pos.1, too_deep())];
         }
