@@ -214,8 +214,8 @@ pub fn binary(name: &str) -> PathBuf {
         return Path::new(&directory).join(name);
     }
     let test = std::env::current_exe().unwrap_or_default();
-    // target/PROFILE/deps/test-HASH
-    let directory = test.ancestors().nth(2).unwrap_or(Path::new("."));
+    // target/PROFILE/build/PACKAGE/HASH/out/test-HASH
+    let directory = test.ancestors().nth(5).unwrap_or(Path::new("."));
     directory.join(name)
 }
 

@@ -104,8 +104,8 @@ mod tests {
     async fn run_small(extra: &str) {
         let size = "--nodes=20 --pods-per-node=5 --namespaces=2 --rate=10 --seconds=2 --untimed --timeout=2m";
         let mut flags = flags::tests::parse(&format!("{size} {extra}"));
-        // target/PROFILE/deps/test-HASH
-        flags.ours = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+        // target/PROFILE/build/PACKAGE/HASH/out/test-HASH
+        flags.ours = std::env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned();
         compare(&flags, &flags.ours.join("windlass-bench")).await.unwrap();
     }
 
