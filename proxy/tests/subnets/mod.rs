@@ -114,6 +114,9 @@ fn addresses_are_announced_adopted_and_defended_on_the_second_interface() {
 
     other_holds(&ADDRESSES[..1]);
     daemon.wait_until("it has taken the address that fell silent", || interfaces(&lab) == ["", "eth1"]);
-    let log = daemon.log();
-    assert_eq!(log.matches("added a load-balancer address").count(), 3, "{log}");
+
+    // The log line follows the change of the interface.
+    let additions = || daemon.log().matches("added a load-balancer address").count();
+    daemon.wait_until("it has logged that", || additions() >= 3);
+    assert_eq!(additions(), 3, "{}", daemon.log());
 }
