@@ -16,7 +16,7 @@ use crate::command::output;
 /// The commit of the last release.
 const BASELINE: &str = "cee6e0e236b9b32fd701ea64f84a51684f66c038";
 /// This version must read the rustdoc JSON of the workspace's `rust-version`.
-const TOOL: &str = "cargo-semver-checks@0.51.0";
+const TOOL: &str = "cargo-semver-checks@0.52.0";
 /// The tool's exit code for a breaking change.
 const EXIT_INCOMPATIBLE: i32 = 100;
 /// JSON output is unstable. Only rustdoc may see the variable: build scripts track it, so everything would be rebuilt.
