@@ -1,7 +1,7 @@
 //! What each operation consists of, except the restores, the recoveries and the full node.
 
 use anyhow::{Context, Result, bail, ensure};
-use rand::RngExt;
+use rand::Rng;
 use serde_json::{Value, json};
 use windlass_tests::lifecycle::sequence::{Operation, Step};
 
