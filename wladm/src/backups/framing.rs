@@ -106,9 +106,9 @@ fn trailing_sum(mut reader: impl Read) -> io::Result<Option<Vec<u8>>> {
     Ok((sum.finalize()[..] == tail[..]).then_some(tail))
 }
 
-struct HashingWriter<W> {
-    out: W,
-    sum: Sha256,
+pub(crate) struct HashingWriter<W> {
+    pub out: W,
+    pub sum: Sha256,
 }
 
 impl<W: Write> Write for HashingWriter<W> {

@@ -12,6 +12,6 @@ pub(crate) mod save;
 pub(crate) mod space;
 pub(crate) mod store_binary;
 
-mod framing;
+pub(crate) mod framing;
 #[cfg(test)]
 mod tests;

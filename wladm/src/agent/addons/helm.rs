@@ -2,7 +2,7 @@
 //! made from, so all control planes see without running Helm that it is current.
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::io::{Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -25,6 +25,7 @@ use super::helm_record::Record;
 use super::manifest::{ObjectId, PRUNE};
 use super::objects::{CREATED, deleted_kind, reason_to_keep};
 use super::summary;
+use crate::backups::framing::HashingWriter;
 use crate::machine::ETC;
 use crate::node::host::Host;
 use crate::node::runtime::installed;
@@ -142,14 +143,16 @@ impl Chart {
         if !self.is_local() {
             return Ok(String::new());
         }
-        let (listing, mut digest) = (Listing::of(Path::new(&self.chart)), Sha256::new());
+        let listing = Listing::of(Path::new(&self.chart));
         ensure!(!listing.is_missing, "the path in spec.chart does not exist; a remote chart needs spec.repo");
+
+        let mut digest = HashingWriter { out: std::io::sink(), sum: Sha256::new() };
         for (name, stamp) in &listing.files {
             stamp.as_ref().map_err(|why| anyhow!("cannot read {name} of the chart: {why}"))?;
-            digest.update(format!("\0{name}\0"));
-            digest.update(std::fs::read(listing.path(name))?);
+            write!(digest, "\0{name}\0")?;
+            std::io::copy(&mut File::open(listing.path(name))?, &mut digest)?;
         }
-        Ok(hex(&digest.finalize()))
+        Ok(hex(&digest.sum.finalize()))
     }
 
     /// If the chart's URL has credentials, makes it a repository in `scratch` and returns the chart's name there.
