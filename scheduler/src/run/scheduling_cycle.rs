@@ -45,9 +45,12 @@ impl Scheduler {
                         .await;
                 self.end_attempt(&mut self.shared.lock(), pod.clone(), started_at, attempted);
             }
-            metrics::record_pending(self.shared.lock().queue.counts());
-            // The lock is not fair, so a backlog of pods would starve the watches and the bindings.
-            self.shared.lock().yield_to_waiters();
+            {
+                let mut state = self.shared.lock();
+                // The lock is not fair, so a backlog of pods would starve the watches and the bindings.
+                state.yield_to_waiters();
+                metrics::record_pending(state.queue.counts());
+            }
             let unconfirmed = self.repeat_unconfirmed();
             let BatchEnd::Idle(idle) = end else {
                 tokio::task::yield_now().await;
