@@ -138,11 +138,12 @@ mod tests {
 
     #[test]
     fn values_are_quoted_as_go_strings() {
+        let line = |value: &str| format_map(Some(&[("k".to_owned(), value.to_owned())].into()));
         assert_eq!(
-            api::quoted("it's\n\t\x07\x1b\0\\\u{a0}\u{e0001}"),
-            r#""it's\n\t\a\x1b\x00\\\u00a0\U000e0001""#
+            line("it's\n\t\x07\x1b\0\\\u{a0}\u{e0001}"),
+            r#"k="it's\n\t\a\x1b\x00\\\u00a0\U000e0001""#
         );
-        assert_eq!(api::quoted("ä e\u{301}"), "\"ä e\u{301}\"");
+        assert_eq!(line("ä e\u{301}"), "k=\"ä e\u{301}\"");
     }
 
     #[test]
