@@ -16,6 +16,9 @@ use super::objects::referenced::{Content, NOT_FOUND, Referent, UNREADABLE};
 use super::state::{Shared, State};
 
 const INTERVAL: Duration = Duration::from_secs(10);
+/// One `kubectl apply` often creates an Ingress before its Secret, so a new referent that is missing is read sooner.
+const EARLY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_EARLY_READS: usize = 10;
 /// The most addresses of one name that are used.
 const MAX_ADDRESSES: usize = 64;
 
@@ -57,8 +60,10 @@ impl Fetchers {
 }
 
 async fn poll(referent: Referent, shared: Arc<Shared>, client: Client) {
+    let mut early_reads = 0..MAX_EARLY_READS;
     loop {
         let fetched = fetch(&referent, &client).await;
+        let is_missing = matches!(&fetched, Ok(Err(error)) if error == NOT_FOUND);
         {
             let State { cluster, plan, .. } = &mut *shared.state.lock();
             // The task was stopped during the read.
@@ -75,7 +80,8 @@ async fn poll(referent: Referent, shared: Arc<Shared>, client: Client) {
                 shared.stale.notify_one();
             }
         }
-        sleep(INTERVAL).await;
+
+        sleep(if is_missing && early_reads.next().is_some() { EARLY_INTERVAL } else { INTERVAL }).await;
     }
 }
 

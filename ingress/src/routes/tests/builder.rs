@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::transport::{EventStream, Transport, Write};
 use client::{Client, Error, ListOptions, Page, Raw, Target, WriteOptions};
-use futures_util::future::{BoxFuture, ok, pending};
+use futures_util::future::{BoxFuture, err, ok, pending};
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use process::Drain;
@@ -24,11 +24,19 @@ use crate::serve::{Options, Server};
 struct ApiServer {
     /// The names of the objects that were written.
     written: Mutex<Vec<String>>,
+    /// How often the object `missing` was read. A read of any other never ends.
+    missing_reads: Mutex<usize>,
 }
 
 impl Transport for ApiServer {
-    fn get(&self, _: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
-        pending().boxed()
+    fn get(&self, target: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
+        if target.name != "missing" {
+            return pending().boxed();
+        }
+
+        *self.missing_reads.lock() += 1;
+        let status = serde_json::from_value(json!({"code": 404, "reason": "NotFound"})).unwrap();
+        err(Error::Api(status)).boxed()
     }
 
     fn list(&self, _: &Target, _: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
@@ -120,6 +128,35 @@ async fn only_a_large_build_delays_the_next() {
         let before = built();
         add(&controller, &ingress(1000)).await;
         assert_eq!(built(), before + 1);
+    };
+    tokio::select! {
+        () = builder.run(Health::new().check("table")) => unreachable!(),
+        () = scenario => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_secret_is_read_each_second_only_at_first() {
+    let api_server = Arc::new(ApiServer::default());
+    let (controller, builder) = start(Role::Controller, api_server.clone());
+    let annotations = json!({
+        "nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "missing",
+    });
+    let ingress = json!({
+        "kind": "Ingress", "metadata": {"namespace": "app", "name": "web", "annotations": annotations},
+        "spec": {"ingressClassName": "ours", "rules": [{"host": "a.test"}]},
+    });
+
+    let scenario = async {
+        sleep(Duration::from_millis(100)).await;
+        let spec = json!({"controller": "windlass.dev/ingress"});
+        add(&controller, &json!({"kind": "IngressClass", "metadata": {"name": "ours"}, "spec": spec})).await;
+        add(&controller, &ingress).await;
+
+        for (seconds, reads) in [(0, 1), (1, 2), (9, 11), (9, 11), (1, 12)] {
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(*api_server.missing_reads.lock(), reads);
+        }
     };
     tokio::select! {
         () = builder.run(Health::new().check("table")) => unreachable!(),
