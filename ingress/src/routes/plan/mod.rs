@@ -14,13 +14,14 @@ mod nginx;
 mod patterns;
 mod references;
 mod scope;
+mod self_signed;
 mod seniority;
 mod tls_clients;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 pub(crate) use annotations::class::CONTROLLER;
 use client::Key;
@@ -268,7 +269,8 @@ fn build_scope(
         let secure = drafts.entry(ports.https).or_default();
         let tls = secure.tls.get_or_insert_default();
         tls.default = default;
-        tls.self_signed = needs_self_signed.then(self_signed_certificate).flatten();
+        tls.self_signed =
+            needs_self_signed.then(|| self_signed::certificate(ingresses.has_nginx_defaults)).flatten();
         for (host, handler) in &ingresses.passthrough {
             secure.routes.add_passthrough(&Host::ingress(host), handler.clone());
         }
@@ -343,14 +345,4 @@ fn default_certificate(cluster: &Cluster, cache: &mut BuildCache) -> Option<Cert
         .certificate_of_any_type(cluster, cache.settings.default_certificate.clone()?)
         .inspect_err(|error| tracing::warn!(%error, "cannot use --default-ssl-certificate"))
         .ok()
-}
-
-fn self_signed_certificate() -> Option<Certificate> {
-    static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
-        let params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
-        Certificate::from_pem(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes())
-            .ok()
-    });
-    SELF_SIGNED.clone()
 }

@@ -211,6 +211,9 @@ impl<'a> IngressContext<'a> {
                     let name = format!("{}/{}:{}", self.key.namespace, service.name, service.port.number);
                     Target::Upstream(Upstream::new(&name, Protocol::Http1))
                 }
+                None if backend.service.is_none() && self.has_all_defaults => {
+                    Target::Status(StatusCode::NOT_FOUND)
+                }
                 None => Target::Status(StatusCode::SERVICE_UNAVAILABLE),
             }
         })

@@ -7,10 +7,14 @@ use annotations::values::{cookie_field, protocol, retry_codes, seconds, size};
 
 use super::{Translator, boolean, one_of, typed};
 use crate::routes::objects::referenced::Referent;
-use crate::table::{Affinity, Protocol, Retry, TlsSettings};
+use crate::table::{Affinity, Protocol, Retry, TlsSettings, header_templates};
 
 impl Translator<'_> {
     pub(super) fn transport(&mut self) -> Result<(), String> {
+        if self.text("connection-proxy-header") == Some("keep-alive") {
+            self.settings.policy.request_headers.extend(header_templates(&[("connection", "keep-alive")]));
+        }
+
         let name = self.parse("backend-protocol", protocol)?;
         self.settings.transport.protocol =
             name.map(|name| if name.starts_with("GRPC") { Protocol::H2c } else { Protocol::Http1 });

@@ -1,5 +1,7 @@
 //! What ingress-nginx does without annotations. The expectations are from its controller.go, nginx.tmpl and e2e suite.
 
+use x509_parser::extensions::GeneralName;
+
 use super::*;
 
 async fn site(has_all_defaults: bool) -> Site {
@@ -115,6 +117,58 @@ async fn a_certificate_may_be_in_a_secret_of_any_type() {
     assert_eq!(served.cert[0], *made.cert.der());
     assert_eq!(report.referents[&referent], ["tls.crt", "tls.key"].into());
     assert_eq!(report.expiries.len(), 1);
+}
+
+#[tokio::test]
+async fn the_self_signed_certificate_has_nginxs_names_only_with_the_flag() {
+    let schemes = process::tls::provider().signature_verification_algorithms.supported_schemes();
+    let mut object = annotated("web", "/ Prefix a", "");
+    object["spec"]["tls"] = json!([{"secretName": "missing", "hosts": ["a.test"]}]);
+
+    for has_all_defaults in [false, true] {
+        let mut site = site(has_all_defaults).await;
+        site.apply(&object);
+        let (table, _) = site.fixture.build();
+        let served = table.listeners[&443].tls.as_ref().unwrap().select("a.test", &schemes).unwrap();
+
+        let (_, certificate) = x509_parser::parse_x509_certificate(&served.cert[0]).unwrap();
+        let issuer = certificate.issuer().to_string();
+        assert_eq!(issuer.contains("CN=Kubernetes Ingress Controller Fake Certificate"), has_all_defaults);
+        let names = &certificate.subject_alternative_name().unwrap().unwrap().value.general_names;
+        assert_eq!(names == &[GeneralName::DNSName("ingress.local")], has_all_defaults);
+    }
+}
+
+#[tokio::test]
+async fn a_resource_backend_is_not_found_only_with_the_flag() {
+    for (has_all_defaults, expected) in [(false, "503"), (true, "404")] {
+        let mut site = site(has_all_defaults).await;
+        site.ingress("web", "/ Prefix a", "");
+        let mut object = annotated("bucket", "/files Prefix b", "");
+        object["spec"]["rules"][0]["http"]["paths"][0]["backend"] =
+            json!({"resource": {"apiGroup": "example.test", "kind": "Bucket", "name": "files"}});
+
+        assert_eq!(site.apply(&object), "InvalidBackend");
+        site.expect(&[("/files", expected), ("/", "a /")]).await;
+    }
+}
+
+#[tokio::test]
+async fn only_an_http1_backend_gets_the_connection_proxy_header() {
+    let mut site = site(true).await;
+    for (annotations, expected) in [
+        ("", ""),
+        ("connection-proxy-header: keep-alive", "keep-alive"),
+        ("connection-proxy-header: keep-alive, backend-protocol: GRPC", ""),
+    ] {
+        assert_eq!(site.ingress("web", "/ Prefix a", annotations), "");
+        let reply = site.get("/", &["connection: close"]).await;
+        assert_eq!((reply.status, &*reply.header("got-connection")), (200, expected), "{annotations}");
+    }
+
+    site.ingress("web", "/ Prefix a", "connection-proxy-header: keep-alive");
+    let reply = site.get("/", &["connection: upgrade", "upgrade: websocket"]).await;
+    assert_eq!(reply.header("got-connection"), "upgrade");
 }
 
 #[tokio::test]
