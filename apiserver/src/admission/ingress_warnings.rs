@@ -70,8 +70,13 @@ fn of_class(object: &Value) -> Vec<String> {
     const DIFFERENCES: &str = "windlass.dev/defaults: ingress-nginx's ConfigMap and flags are not read, so none of \
                                their restrictions applies, such as global-auth-url, address lists, block-*, \
                                ModSecurity or bans on snippets; a body has no limit without proxy-body-size";
+    const SCOPE: &str = "windlass.dev/defaults: the Ingresses of this class are served in all namespaces, whatever \
+                         ingress-nginx was permitted to read; a default IngressClass, such as windlass, also serves \
+                         the Ingresses without a class, which ingress-nginx ignores";
+
     let metadata = annotated(object);
-    let differences = class::has_nginx_defaults(&metadata).then(|| DIFFERENCES.to_owned());
+    let has_nginx_defaults = class::has_nginx_defaults(&metadata);
+    let differences = [DIFFERENCES, SCOPE].into_iter().filter(|_| has_nginx_defaults).map(str::to_owned);
     class::error(&metadata).into_iter().chain(differences).filter(|_| is_built_in(object)).collect()
 }
 
@@ -148,7 +153,7 @@ fn hosts(ingress: &Object) -> Vec<Term> {
     spec.rules.into_iter().map(|rule| Term::of(rule.host.unwrap_or_default())).collect()
 }
 
-/// The warnings about restrictions that do not cover a whole host.
+/// The warnings about restrictions that do not cover a whole host, and about paths that another Ingress has too.
 fn of_shared_hosts(
     object: &Value,
     old: Option<&Value>,
@@ -159,6 +164,8 @@ fn of_shared_hosts(
     let old_class = old.map(class_name);
     let counts =
         |other: &&Value| served_class(other, classes).is_some() || Some(class_name(other)) == old_class;
+    let duplicate = of_duplicate_path(object, neighbours.iter().filter(counts));
+
     let mut all = Vec::from_iter(neighbours.iter().filter(counts).chain([object]));
     all.sort_by_key(|&ingress| {
         let created = ingress["metadata"]["creationTimestamp"].as_str();
@@ -174,7 +181,52 @@ fn of_shared_hosts(
         let has_default_backend = ingress["spec"]["defaultBackend"].is_object();
         shared.add(ingress["metadata"]["namespace"].str(), &annotated(ingress), has_default_backend, rules);
     }
-    compared_hosts(object).into_iter().flat_map(|host| shared.warnings(host)).collect()
+    compared_hosts(object).into_iter().flat_map(|host| shared.warnings(host)).chain(duplicate).collect()
+}
+
+/// The warning about the first path that a neighbour has too, for which ingress-nginx's webhook rejects an Ingress.
+/// It does not name the neighbour, which the user may not see.
+fn of_duplicate_path<'a>(object: &Value, mut neighbours: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let metadata = annotated(object);
+    let router = traefik::Router::of(&metadata, false);
+    let competes = |other: &Value| {
+        let other_metadata = annotated(other);
+        let other_router = traefik::Router::of(&other_metadata, false);
+        // With Traefik's entry points, a namespace can have one Ingress for HTTP and another for HTTPS.
+        let shares_scheme = other["metadata"]["namespace"] != object["metadata"]["namespace"]
+            || router.serves_http && other_router.serves_http
+            || router.serves_https && other_router.serves_https;
+        shares_scheme && annotations::is_canary(&metadata) == annotations::is_canary(&other_metadata)
+    };
+
+    let own = BTreeSet::from_iter(host_paths(object));
+    let duplicate = |other| host_paths(other).find(|path| own.contains(path)).filter(|_| competes(other));
+    let HostPath { host, path, .. } = neighbours.find_map(duplicate)?;
+
+    let path = if path.is_empty() { "/" } else { path };
+    Some(format!(
+        "another Ingress has the path {path:?} on the host {host:?} too; only the older one and its restrictions \
+         apply there"
+    ))
+}
+
+/// What a path of an Ingress matches. A prefix has no trailing slash.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HostPath<'a> {
+    host: &'a str,
+    path: &'a str,
+    is_exact: bool,
+}
+
+fn host_paths(ingress: &Value) -> impl Iterator<Item = HostPath<'_>> {
+    ingress["spec"]["rules"].items().iter().flat_map(|rule| {
+        rule["http"]["paths"].items().iter().map(|spec| {
+            let is_exact = spec["pathType"] == "Exact";
+            let path = spec["path"].str();
+            let path = if is_exact { path } else { path.trim_end_matches('/') };
+            HostPath { host: rule["host"].str(), path, is_exact }
+        })
+    })
 }
 
 fn compared_hosts(ingress: &Value) -> BTreeSet<&str> {
@@ -300,9 +352,57 @@ mod tests {
     }
 
     #[test]
+    fn a_path_that_another_ingress_has_too_gets_a_warning() {
+        const CANARY: &str = "nginx.ingress.kubernetes.io/canary";
+        const ENTRY_POINTS: &str = "traefik.ingress.kubernetes.io/router.entrypoints";
+        let classes = [class("windlass", class::CONTROLLER, true)];
+        let ingress = |namespace: &str, rule: &str, annotations: Value| {
+            let [host, path, path_type] = Vec::from_iter(rule.split(' '))[..] else { panic!("{rule}") };
+            let rule = json!({"host": host, "http": {"paths": [{"path": path, "pathType": path_type}]}});
+            json!({"metadata": {"namespace": namespace, "annotations": annotations}, "spec": {"rules": [rule]}})
+        };
+        let expected = r#"another Ingress has the path "/admin" on the host "a.test" too"#;
+
+        let same = "a.test /admin Prefix";
+        for (own, namespace, rule, other, is_duplicate) in [
+            (json!({}), "app", same, json!({}), true),
+            (json!({}), "other", "a.test /admin/ ImplementationSpecific", json!({}), true),
+            (json!({}), "app", "a.test /admin Exact", json!({}), false),
+            (json!({}), "app", "a.test / Prefix", json!({}), false),
+            (json!({}), "app", "b.test /admin Prefix", json!({}), false),
+            (json!({}), "app", same, json!({class::LEGACY_NAME: "nginx"}), false),
+            (json!({CANARY: "true"}), "app", same, json!({}), false),
+            (json!({CANARY: "true"}), "app", same, json!({CANARY: "true"}), true),
+            (json!({ENTRY_POINTS: "web"}), "app", same, json!({ENTRY_POINTS: "websecure"}), false),
+            (json!({ENTRY_POINTS: "web"}), "other", same, json!({ENTRY_POINTS: "websecure"}), true),
+            (json!({ENTRY_POINTS: "web"}), "app", same, json!({}), true),
+        ] {
+            let neighbours = [ingress(namespace, rule, other)];
+            let warnings = of_shared_hosts(&ingress("app", same, own), None, &neighbours, &classes);
+            let found = Vec::from_iter(warnings.iter().map(|warning| warning.starts_with(expected)));
+            assert_eq!(found, is_duplicate.then_some(true).as_slice(), "{neighbours:?}");
+        }
+    }
+
+    #[test]
+    fn a_class_with_nginxs_defaults_warns_of_what_is_no_longer_withheld() {
+        let mut object = class("nginx", class::CONTROLLER, false);
+        assert_eq!(of_class(&object), [""; 0]);
+
+        object["metadata"]["annotations"]["windlass.dev/defaults"] = "ingress-nginx".into();
+        let warnings = of_class(&object).join("\n");
+        for expected in ["global-auth-url", "in all namespaces", "Ingresses without a class"] {
+            assert!(warnings.contains(expected), "{warnings}");
+        }
+    }
+
+    #[test]
     fn extreme_ingresses_are_reviewed() {
         let classes = [class("windlass", class::CONTROLLER, true)];
-        extremes::check(&["Ingress"], |object| drop(of_ingress("app", object, &classes, &|_| None)));
+        extremes::check(&["Ingress"], |object| {
+            drop(of_ingress("app", object, &classes, &|_| None));
+            drop(of_duplicate_path(object, [object].into_iter()));
+        });
     }
 
     #[test]
