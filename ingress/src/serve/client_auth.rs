@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use annotations::paths::CHALLENGE_PATH;
 use http::header::{CONNECTION, CONTENT_LENGTH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
@@ -12,7 +13,7 @@ use super::failure::Failure;
 use super::forwarded;
 use super::policy::{Effects, RequestContext};
 use super::route::{Route, SentUri};
-use crate::table::{CHALLENGE_PATH, ClientAuth, ClientAuthMode, ClientErrorPage, Defect, Identity, Routes};
+use crate::table::{ClientAuth, ClientAuthMode, ClientErrorPage, Defect, Identity, Routes};
 
 /// What becomes of a request that is not rejected.
 pub(super) enum Passage {

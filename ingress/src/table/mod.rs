@@ -37,8 +37,8 @@ pub(crate) use locations::{Choice, Dialect, Groups, Locations, Rival, SnippetLoc
 pub(crate) use matching::{Anchoring, MAX_REGEX_BYTES, PathStart};
 pub use matching::{Match, Path, Pattern, Value};
 pub(crate) use policy::{
-    Access, Affinity, BasicAuth, Block, CHALLENGE_PATH, Canary, DirectResponse, ErrorPages, ForwardAuth,
-    Handler, Mirror, Networks, Permits, Policy, ResponseChanges, Retry, Snippets,
+    Access, Affinity, BasicAuth, Block, Canary, DirectResponse, ErrorPages, ForwardAuth, Handler, Mirror,
+    Networks, Permits, Policy, ResponseChanges, Retry, Snippets,
 };
 pub(crate) use published_ports::PublishedPorts;
 pub(crate) use rate_limit::{Admission, RateLimiter, RateLimits};

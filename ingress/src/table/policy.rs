@@ -11,9 +11,6 @@ use tokio::sync::Semaphore;
 
 use super::{ClientAuth, Cors, Htpasswd, Pattern, RateLimiter, Rule, Template, Upstream, Value};
 
-/// Where an ACME server looks for its HTTP-01 challenge.
-pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
-
 /// A rule with its policy, if it has one.
 #[derive(Clone, Debug)]
 pub(crate) struct Handler {

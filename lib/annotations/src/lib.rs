@@ -2,6 +2,7 @@
 
 pub mod class;
 mod metadata;
+pub mod paths;
 mod review;
 pub mod shared_hosts;
 pub mod snippet;

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use annotations::paths::CHALLENGE_PATH;
+
 use super::Classes;
 use crate::routes::cluster::Cluster;
-use crate::table::{CHALLENGE_PATH, DirectResponse, Handler, Policy, Routes, Rule, Source};
+use crate::table::{DirectResponse, Handler, Policy, Routes, Rule, Source};
 
 /// The ConfigMap in the ingress's namespace. It maps each token to `NAMESPACE HOST KEY_AUTHORIZATION`.
 pub(crate) const CONFIG_MAP: &str = "acme-challenges";

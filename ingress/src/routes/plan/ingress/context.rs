@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use annotations::Effect;
 use annotations::class::has_nginx_defaults;
+use annotations::paths::CHALLENGE_PATH;
 use annotations::template::Part;
 use annotations::values::cookie_field;
 use client::Key;
@@ -18,8 +19,8 @@ use crate::routes::plan::backends::Transport;
 use crate::routes::plan::nginx::Settings;
 use crate::routes::plan::warnings::{Impact, Warnings};
 use crate::table::{
-    Access, Affinity, CHALLENGE_PATH, DirectResponse, Handler, Pattern, Policy, Protocol, Rule, Source,
-    Target, Template, Upstream, header_templates,
+    Access, Affinity, DirectResponse, Handler, Pattern, Policy, Protocol, Rule, Source, Target, Template,
+    Upstream, header_templates,
 };
 
 /// The request headers that ingress-nginx sets beyond the usual forwarding headers.
@@ -235,7 +236,7 @@ impl<'a> IngressContext<'a> {
             policy.rewrite.take_if(|_| self.rewrite_target == Some(path));
             if let Some(Affinity::Cookie { path: cookie_path @ None, .. }) = &mut policy.affinity {
                 let literal =
-                    cookie_field(path).ok().filter(|path| super::paths::literal_start(path).is_none());
+                    cookie_field(path).ok().filter(|path| annotations::paths::literal_start(path).is_none());
                 *cookie_path = literal.map(Arc::from);
             }
             policy

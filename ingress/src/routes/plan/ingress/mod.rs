@@ -17,6 +17,7 @@ mod unmatched;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use annotations::paths::{HostPath, PathKind, literal_start, uses_regex};
 use annotations::values::MAX_ALIASES;
 use client::Key;
 use http::StatusCode;
@@ -24,7 +25,6 @@ use http::StatusCode;
 pub(crate) use self::classes::Classes;
 use self::context::{HttpsRedirect, IngressContext, PathAction};
 use self::locations::{Action, LocationList};
-use self::paths::{HostPath, PathKind};
 use self::priorities::Priorities;
 use self::servers::{Server, Servers};
 use self::sign_in::RuleNamespaces;
@@ -140,10 +140,11 @@ pub(super) fn translate<'a>(
             all.servers.add(key, object, cache, &mut all.warnings);
             all.servers.client_checks.add((cluster, cache), key, object, &mut all.warnings);
         }
-        let uses_regex = paths::uses_regex(&object.body);
         for rule in object.body.spec.rules.iter().filter(|_| !is_canary) {
             if !all.is_foreign(key, &rule.host) {
-                *all.rule_hosts.entry((&key.namespace, &rule.host)).or_default() |= uses_regex(rule);
+                let paths = rule.http.paths.iter().map(|path| &*path.path);
+                *all.rule_hosts.entry((&key.namespace, &rule.host)).or_default() |=
+                    uses_regex(&object.body.metadata, paths);
             }
         }
         served.push((is_canary, key, object, class));
@@ -281,10 +282,8 @@ impl<'a> Ingresses<'a> {
     ) {
         for host in hosts.iter().filter(|_| context.blocked.is_none()) {
             if let Some(location) = context.settings.hosts.app_root.clone() {
-                let (at, action) = (
-                    HostPath { host, path: "/", kind: PathKind::Exact },
-                    context.redirect(StatusCode::FOUND, location),
-                );
+                let at = HostPath::exact(host, "/");
+                let action = context.redirect(StatusCode::FOUND, location);
                 if let Some(list) = self.locations.get_mut(&(&context.key.namespace, host)) {
                     list.add_app_root(action.clone());
                 }
@@ -322,7 +321,8 @@ impl<'a> Ingresses<'a> {
     }
 
     fn host_path(&self, key: &'a Key, host: &'a str, path: &'a HttpPath) -> HostPath<'a> {
-        HostPath::of(host, path, self.rule_hosts.get(&(&key.namespace, host)) == Some(&true))
+        let uses_regex = self.rule_hosts.get(&(&key.namespace, host)) == Some(&true);
+        HostPath::of(host, &path.path, path.path_type == PathType::Exact, uses_regex)
     }
 
     /// `cost` is that of the Ingress's regular expressions so far.
@@ -335,7 +335,7 @@ impl<'a> Ingresses<'a> {
         cost: &mut RouteCost,
     ) -> Option<PathRoute<'a>> {
         let (owner, text) = (context.key, if path.path.is_empty() { "/" } else { &*path.path });
-        let (at, literal) = (self.host_path(owner, host, path), paths::literal_start(text));
+        let (at, literal) = (self.host_path(owner, host, path), literal_start(text));
         // If the rule were left out, a shorter path of another Ingress would get its requests.
         let rejected = |at, pattern, status| {
             let action = context.with_policy(None, Target::Status(context.blocked.unwrap_or(status)));
@@ -379,7 +379,7 @@ impl<'a> Ingresses<'a> {
         if self.servers.restricts(&owner.namespace, host) {
             let snippets = &mut Arc::make_mut(action.handler.policy.get_or_insert_default()).snippets;
             let uses_regex = self.rule_hosts.get(&(&owner.namespace, host)) == Some(&true);
-            (snippets.prefix_length, snippets.exact_length) = at.location_lengths(path, uses_regex);
+            (snippets.prefix_length, snippets.exact_length) = paths::location_lengths(at, path, uses_regex);
         }
         Some(PathRoute { at, owner, action, pattern })
     }

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use annotations::paths::PathKind;
 use client::Key;
 use http::StatusCode;
 use http::uri::Scheme;
 
 use super::context::{HttpsRedirect, PathAction};
 use super::locations::{Action, LocationList};
-use super::paths::PathKind;
 use super::{Ingresses, PathRoute};
 use crate::routes::plan::BuildCache;
 use crate::routes::plan::dependencies::{Dependency, Fact};

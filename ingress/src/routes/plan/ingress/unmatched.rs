@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use annotations::paths::{HostPath, PathKind};
 use http::StatusCode;
 
 use super::context::{IngressContext, PathAction};
-use super::paths::{HostPath, PathKind};
 use super::{Ingresses, PathRoute};
 use crate::routes::cluster::Cluster;
 use crate::routes::plan::BuildCache;
@@ -55,7 +55,7 @@ impl<'a> Ingresses<'a> {
             && !self.indices.contains_key(&at)
             && let Some(action) = slash_redirect(context)
         {
-            let at = HostPath { path, kind: PathKind::Exact, ..at };
+            let at = HostPath::exact(at.host, path);
             self.slash_redirects.push(PathRoute { at, owner: context.key, pattern: None, action });
         }
     }

@@ -1,5 +1,7 @@
 //! `IngressWarnings`: warns of annotations that the built-in ingress will not honour. Upstream has no such plugin.
 
+mod duplicate_paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use annotations::shared_hosts::SharedHosts;
@@ -164,9 +166,10 @@ fn of_shared_hosts(
     let old_class = old.map(class_name);
     let counts =
         |other: &&Value| served_class(other, classes).is_some() || Some(class_name(other)) == old_class;
-    let duplicate = of_duplicate_path(object, neighbours.iter().filter(counts));
+    let mut all = Vec::from_iter(neighbours.iter().filter(counts));
+    let duplicates = duplicate_paths::warnings(object, &all);
 
-    let mut all = Vec::from_iter(neighbours.iter().filter(counts).chain([object]));
+    all.push(object);
     all.sort_by_key(|&ingress| {
         let created = ingress["metadata"]["creationTimestamp"].as_str();
         (created.is_none(), created)
@@ -181,52 +184,7 @@ fn of_shared_hosts(
         let has_default_backend = ingress["spec"]["defaultBackend"].is_object();
         shared.add(ingress["metadata"]["namespace"].str(), &annotated(ingress), has_default_backend, rules);
     }
-    compared_hosts(object).into_iter().flat_map(|host| shared.warnings(host)).chain(duplicate).collect()
-}
-
-/// The warning about the first path that a neighbour has too, for which ingress-nginx's webhook rejects an Ingress.
-/// It does not name the neighbour, which the user may not see.
-fn of_duplicate_path<'a>(object: &Value, mut neighbours: impl Iterator<Item = &'a Value>) -> Option<String> {
-    let metadata = annotated(object);
-    let router = traefik::Router::of(&metadata, false);
-    let competes = |other: &Value| {
-        let other_metadata = annotated(other);
-        let other_router = traefik::Router::of(&other_metadata, false);
-        // With Traefik's entry points, a namespace can have one Ingress for HTTP and another for HTTPS.
-        let shares_scheme = other["metadata"]["namespace"] != object["metadata"]["namespace"]
-            || router.serves_http && other_router.serves_http
-            || router.serves_https && other_router.serves_https;
-        shares_scheme && annotations::is_canary(&metadata) == annotations::is_canary(&other_metadata)
-    };
-
-    let own = BTreeSet::from_iter(host_paths(object));
-    let duplicate = |other| host_paths(other).find(|path| own.contains(path)).filter(|_| competes(other));
-    let HostPath { host, path, .. } = neighbours.find_map(duplicate)?;
-
-    let path = if path.is_empty() { "/" } else { path };
-    Some(format!(
-        "another Ingress has the path {path:?} on the host {host:?} too; only the older one and its restrictions \
-         apply there"
-    ))
-}
-
-/// What a path of an Ingress matches. A prefix has no trailing slash.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct HostPath<'a> {
-    host: &'a str,
-    path: &'a str,
-    is_exact: bool,
-}
-
-fn host_paths(ingress: &Value) -> impl Iterator<Item = HostPath<'_>> {
-    ingress["spec"]["rules"].items().iter().flat_map(|rule| {
-        rule["http"]["paths"].items().iter().map(|spec| {
-            let is_exact = spec["pathType"] == "Exact";
-            let path = spec["path"].str();
-            let path = if is_exact { path } else { path.trim_end_matches('/') };
-            HostPath { host: rule["host"].str(), path, is_exact }
-        })
-    })
+    compared_hosts(object).into_iter().flat_map(|host| shared.warnings(host)).chain(duplicates).collect()
 }
 
 fn compared_hosts(ingress: &Value) -> BTreeSet<&str> {
@@ -352,35 +310,16 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_another_ingress_has_too_gets_a_warning() {
-        const CANARY: &str = "nginx.ingress.kubernetes.io/canary";
-        const ENTRY_POINTS: &str = "traefik.ingress.kubernetes.io/router.entrypoints";
+    fn only_a_served_ingress_counts_as_a_duplicate() {
         let classes = [class("windlass", class::CONTROLLER, true)];
-        let ingress = |namespace: &str, rule: &str, annotations: Value| {
-            let [host, path, path_type] = Vec::from_iter(rule.split(' '))[..] else { panic!("{rule}") };
-            let rule = json!({"host": host, "http": {"paths": [{"path": path, "pathType": path_type}]}});
-            json!({"metadata": {"namespace": namespace, "annotations": annotations}, "spec": {"rules": [rule]}})
+        let ingress = |class: &str| {
+            let rule = json!({"host": "a.test", "http": {"paths": [{"path": "/", "pathType": "Prefix"}]}});
+            json!({"spec": {"ingressClassName": class, "rules": [rule]}})
         };
-        let expected = r#"another Ingress has the path "/admin" on the host "a.test" too"#;
 
-        let same = "a.test /admin Prefix";
-        for (own, namespace, rule, other, is_duplicate) in [
-            (json!({}), "app", same, json!({}), true),
-            (json!({}), "other", "a.test /admin/ ImplementationSpecific", json!({}), true),
-            (json!({}), "app", "a.test /admin Exact", json!({}), false),
-            (json!({}), "app", "a.test / Prefix", json!({}), false),
-            (json!({}), "app", "b.test /admin Prefix", json!({}), false),
-            (json!({}), "app", same, json!({class::LEGACY_NAME: "nginx"}), false),
-            (json!({CANARY: "true"}), "app", same, json!({}), false),
-            (json!({CANARY: "true"}), "app", same, json!({CANARY: "true"}), true),
-            (json!({ENTRY_POINTS: "web"}), "app", same, json!({ENTRY_POINTS: "websecure"}), false),
-            (json!({ENTRY_POINTS: "web"}), "other", same, json!({ENTRY_POINTS: "websecure"}), true),
-            (json!({ENTRY_POINTS: "web"}), "app", same, json!({}), true),
-        ] {
-            let neighbours = [ingress(namespace, rule, other)];
-            let warnings = of_shared_hosts(&ingress("app", same, own), None, &neighbours, &classes);
-            let found = Vec::from_iter(warnings.iter().map(|warning| warning.starts_with(expected)));
-            assert_eq!(found, is_duplicate.then_some(true).as_slice(), "{neighbours:?}");
+        for (class, expected) in [("windlass", 1), ("nginx", 0)] {
+            let warnings = of_shared_hosts(&ingress("windlass"), None, &[ingress(class)], &classes);
+            assert_eq!(warnings.len(), expected, "{warnings:?}");
         }
     }
 
@@ -401,7 +340,7 @@ mod tests {
         let classes = [class("windlass", class::CONTROLLER, true)];
         extremes::check(&["Ingress"], |object| {
             drop(of_ingress("app", object, &classes, &|_| None));
-            drop(of_duplicate_path(object, [object].into_iter()));
+            drop(duplicate_paths::warnings(object, &[object]));
         });
     }
 
