@@ -1,10 +1,12 @@
 //! Warns of the paths that two Ingresses have. ingress-nginx's webhook rejects the second (`checkOverlap`).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::iter::once;
 
 use annotations::paths::{HostPath, uses_regex};
 use annotations::shared_hosts::is_annotated;
-use annotations::traefik;
+use annotations::{Annotated, traefik};
 use api::json::JsonExt;
 use serde_json::Value;
 
@@ -18,18 +20,30 @@ const MAX_NAMED_PATHS: usize = 8;
 enum Conflict {
     /// Only one of the rules is served.
     Duplicate,
-    /// Both are served, since one matches exactly, or as a regular expression.
+    /// Both are served, since they differ in how they match, or in their scheme.
     Overlap,
+    /// Both are canaries, and a rule takes only one.
+    SecondCanary,
 }
 
 /// What decides which requests an Ingress competes for.
 struct Routing<'a> {
     object: &'a Value,
+    metadata: Annotated,
     namespace: &'a str,
     is_canary: bool,
     has_nginx_annotations: bool,
     serves_http: bool,
     serves_https: bool,
+}
+
+/// One path of an Ingress's rule.
+struct RulePath<'a> {
+    at: HostPath<'a>,
+    /// The path as it is written, or `/` for none.
+    text: &'a str,
+    /// Whether ingress-nginx adds a location with a trailing slash (`updateServerLocations`).
+    gets_slash: bool,
 }
 
 /// The namespaces and hosts whose paths are regular expressions.
@@ -40,13 +54,8 @@ type RegexHosts<'a> = HashSet<(&'a str, &'a str)>;
 pub(super) fn warnings(object: &Value, neighbours: &[&Value]) -> Vec<String> {
     let conflicts = conflicts(object, neighbours);
 
-    let named = conflicts.iter().take(MAX_NAMED_PATHS).map(|((host, path), conflict)| {
-        let effect = match conflict {
-            Conflict::Duplicate => "only the older one and its restrictions apply there",
-            Conflict::Overlap => "each request gets the restrictions of only the rule that matches it best",
-        };
-        format!("another Ingress has the path {path:?} on the host {host:?} too; {effect}")
-    });
+    let named =
+        conflicts.iter().take(MAX_NAMED_PATHS).map(|((host, path), conflict)| conflict.warning(host, path));
     let unnamed = conflicts.len().saturating_sub(MAX_NAMED_PATHS);
     let summary = (unnamed > 0).then(|| format!("other Ingresses have {unnamed} more of these paths too"));
     named.chain(summary).collect()
@@ -56,19 +65,24 @@ pub(super) fn warnings(object: &Value, neighbours: &[&Value]) -> Vec<String> {
 fn conflicts<'a>(object: &'a Value, neighbours: &[&'a Value]) -> BTreeMap<(&'a str, &'a str), Conflict> {
     let regex_hosts = neighbours.iter().copied().chain([object]).flat_map(regex_hosts).collect();
     let own = Routing::of(object);
-    let own_paths: HashMap<_, _> = own.paths(&regex_hosts).collect();
-    let own_texts: HashSet<_> = own.paths(&regex_hosts).map(|(at, text)| (at.host, text)).collect();
+    let own_paths: HashMap<_, _> = own.paths(&regex_hosts).map(|path| (path.at, path.text)).collect();
+    let own_locations: HashMap<_, _> = own
+        .paths(&regex_hosts)
+        .flat_map(|path| path.locations().map(move |location| (location, path.text)))
+        .collect();
 
     let mut conflicts = BTreeMap::new();
-    for other in neighbours.iter().map(|other| Routing::of(other)).filter(|other| own.competes_with(other)) {
-        // Kubernetes allows an exact path beside an equal prefix, and without annotations no restriction is lost.
-        let may_restrict = own.has_nginx_annotations || other.has_nginx_annotations;
+    for other in neighbours.iter().map(|other| Routing::of(other)) {
+        let at_equal_paths = own.conflict_at_equal_paths(&other);
+        let may_lose_restrictions = own.may_lose_restrictions(&other);
 
-        for (at, text) in other.paths(&regex_hosts) {
-            if let Some(own_text) = own_paths.get(&at) {
-                conflicts.insert((at.host, *own_text), Conflict::Duplicate);
-            } else if may_restrict && own_texts.contains(&(at.host, text)) {
-                conflicts.entry((at.host, text)).or_insert(Conflict::Overlap);
+        for path in other.paths(&regex_hosts) {
+            if let Some((conflict, own_text)) = at_equal_paths.zip(own_paths.get(&path.at)) {
+                conflicts.insert((path.at.host, *own_text), conflict);
+            } else if may_lose_restrictions {
+                for own_text in path.locations().filter_map(|location| own_locations.get(&location)) {
+                    conflicts.entry((path.at.host, *own_text)).or_insert(Conflict::Overlap);
+                }
             }
         }
     }
@@ -88,6 +102,25 @@ fn regex_hosts(ingress: &Value) -> Vec<(&str, &str)> {
     rules.map(|rule| (ingress["metadata"]["namespace"].str(), rule["host"].str())).collect()
 }
 
+impl Conflict {
+    fn warning(self, host: &str, path: &str) -> String {
+        let place = format!("the path {path:?} on the host {host:?}");
+        match self {
+            // A creationTimestamp has whole seconds, so the Ingresses of one `kubectl apply` are often equally old.
+            Self::Duplicate => format!(
+                "another Ingress has {place} too; only the older one serves it (if created in the same second, the \
+                 first by namespace and name), and the other's restrictions may not apply"
+            ),
+            Self::Overlap => format!(
+                "another Ingress overlaps {place}; a request that matches both may get the restrictions of only one"
+            ),
+            Self::SecondCanary => {
+                format!("another canary has {place} too; only one of them gets requests there")
+            }
+        }
+    }
+}
+
 impl<'a> Routing<'a> {
     fn of(object: &'a Value) -> Self {
         let metadata = annotated(object);
@@ -99,34 +132,50 @@ impl<'a> Routing<'a> {
             has_nginx_annotations: is_annotated(&metadata),
             serves_http: router.serves_http,
             serves_https: router.serves_https,
+            metadata,
         }
     }
 
-    fn competes_with(&self, other: &Self) -> bool {
+    fn conflict_at_equal_paths(&self, other: &Self) -> Option<Conflict> {
         let shares_namespace = self.namespace == other.namespace;
         let shares_scheme = self.serves_http && other.serves_http || self.serves_https && other.serves_https;
 
         match (self.is_canary, other.is_canary) {
             // With Traefik's entry points, a namespace can have one Ingress for HTTP and another for HTTPS.
-            (false, false) => !shares_namespace || shares_scheme,
+            (false, false) => (!shares_namespace || shares_scheme).then_some(Conflict::Duplicate),
             // A rule takes one canary, and only from its own namespace.
-            (true, true) => shares_namespace,
-            _ => false,
+            (true, true) => shares_namespace.then_some(Conflict::SecondCanary),
+            _ => None,
         }
     }
 
-    /// What each path matches, and its text.
-    fn paths(&self, regex_hosts: &RegexHosts<'a>) -> impl Iterator<Item = (HostPath<'a>, &'a str)> {
-        self.object["spec"]["rules"].items().iter().flat_map(|rule| {
+    /// Whether an overlap matters. Kubernetes allows an exact path beside an equal prefix, and only the annotations of
+    /// a main Ingress restrict requests.
+    fn may_lose_restrictions(&self, other: &Self) -> bool {
+        !self.is_canary && !other.is_canary && (self.has_nginx_annotations || other.has_nginx_annotations)
+    }
+
+    fn paths(&self, regex_hosts: &RegexHosts<'a>) -> impl Iterator<Item = RulePath<'a>> {
+        self.object["spec"]["rules"].items().iter().flat_map(move |rule| {
             let host = rule["host"].str();
-            let uses_regex = regex_hosts.contains(&(self.namespace, host));
+            let is_regex_host = regex_hosts.contains(&(self.namespace, host));
 
             rule["http"]["paths"].items().iter().map(move |spec| {
-                let path = spec["path"].str();
-                let at = HostPath::of(host, path, spec["pathType"] == "Exact", uses_regex);
-                (at, if path.is_empty() { "/" } else { path })
+                let (path, is_exact) = (spec["path"].str(), spec["pathType"] == "Exact");
+                let text = if path.is_empty() { "/" } else { path };
+                let gets_slash = !is_exact && !text.ends_with('/') && !uses_regex(&self.metadata, once(text));
+                RulePath { at: HostPath::of(host, path, is_exact, is_regex_host), text, gets_slash }
             })
         })
+    }
+}
+
+impl<'a> RulePath<'a> {
+    /// The host and text of each location that ingress-nginx makes of the path. Its webhook compares only these.
+    fn locations(&self) -> impl Iterator<Item = (&'a str, Cow<'a, str>)> + use<'a> {
+        let Self { at, text, gets_slash } = *self;
+        let with_slash = gets_slash.then(|| format!("{text}/").into());
+        once(text.into()).chain(with_slash).map(move |text| (at.host, text))
     }
 }
 
@@ -134,7 +183,7 @@ impl<'a> Routing<'a> {
 mod tests {
     use serde_json::json;
 
-    use super::Conflict::{Duplicate, Overlap};
+    use super::Conflict::{Duplicate, Overlap, SecondCanary};
     use super::*;
 
     /// Builds an Ingress from its namespace, host, path, `pathType`, and the short names of its annotations.
@@ -160,13 +209,19 @@ mod tests {
             ("app a /x Prefix", "app b /x Prefix", None),
             ("app a /x Prefix", "app a /x Exact", None),
             ("app a /x Exact", "app a /x Prefix force-ssl-redirect", Some(Overlap)),
-            ("app a /x Prefix", "app a /x/ Prefix use-regex", None),
+            ("app a /x/ Exact", "app a /x Prefix force-ssl-redirect", Some(Overlap)),
+            ("app a /x Exact", "app a /x/ Prefix force-ssl-redirect", None),
+            ("app a /x Prefix", "app a /x/ Prefix use-regex", Some(Overlap)),
+            ("app a /x Prefix", "app a /x/ Prefix rewrite-target", Some(Overlap)),
+            ("app a /x/ Prefix", "app a /x Prefix use-regex", None),
             ("app a /x Prefix", "app a /x Prefix use-regex", Some(Duplicate)),
             ("app a /x Prefix", "other a /x Prefix use-regex", Some(Overlap)),
             ("app a /x Prefix canary", "app a /x Prefix", None),
-            ("app a /x Prefix canary", "app a /x Prefix canary", Some(Duplicate)),
+            ("app a /x Prefix canary", "app a /x Prefix canary", Some(SecondCanary)),
+            ("app a /x Prefix canary", "app a /x Exact canary", None),
             ("app a /x Prefix canary", "other a /x Prefix canary", None),
             ("app a /x Prefix web", "app a /x Prefix websecure", None),
+            ("app a /x Prefix web", "app a /x Prefix websecure force-ssl-redirect", Some(Overlap)),
             ("app a /x Prefix web", "other a /x Prefix websecure", Some(Duplicate)),
             ("app a /x Prefix web", "app a /x Prefix", Some(Duplicate)),
         ] {
@@ -187,6 +242,7 @@ mod tests {
         assert!(
             warnings[1].starts_with(r#"another Ingress has the path "/1" on the host "a.test" too; only"#)
         );
+        assert!(warnings[1].contains("in the same second"), "{warnings:?}");
         assert_eq!(warnings[8], "other Ingresses have 2 more of these paths too");
     }
 }
