@@ -71,7 +71,7 @@ impl Plugin for IngressWarnings {
 fn of_class(object: &Value) -> Vec<String> {
     const DIFFERENCES: &str = "windlass.dev/defaults: ingress-nginx's ConfigMap and flags are not read, so none of \
                                their restrictions applies, such as global-auth-url, address lists, block-*, \
-                               ModSecurity or bans on snippets; a body has no limit without proxy-body-size";
+                               ModSecurity or bans on snippets and paths; a body has no limit without proxy-body-size";
     const SCOPE: &str = "windlass.dev/defaults: the Ingresses of this class are served in all namespaces, whatever \
                          ingress-nginx was permitted to read; a default IngressClass, such as windlass, also serves \
                          the Ingresses without a class, which ingress-nginx ignores";
@@ -330,7 +330,7 @@ mod tests {
 
         object["metadata"]["annotations"]["windlass.dev/defaults"] = "ingress-nginx".into();
         let warnings = of_class(&object).join("\n");
-        for expected in ["global-auth-url", "in all namespaces", "Ingresses without a class"] {
+        for expected in ["global-auth-url", "and paths", "in all namespaces", "Ingresses without a class"] {
             assert!(warnings.contains(expected), "{warnings}");
         }
     }
