@@ -226,7 +226,7 @@ async fn synced_or_unserved(cache: &dyn AnyCache, client: &Client, first_probe: 
     let (target, options) = (cache.collection(), ListOptions { limit: 1, ..ListOptions::default() });
     let unserved = async {
         sleep_until(first_probe).await;
-        while !client.list(&target, &options).await.is_err_and(|error| error.is_not_found()) {
+        while !client.list(&target, &options).await.is_err_and(|error| error.is_not_found_or_unserved()) {
             sleep(PROBE_INTERVAL).await;
         }
     };

@@ -36,6 +36,18 @@ pub(crate) struct Discovery {
     pub(crate) stale: Vec<String>,
 }
 
+impl Discovery {
+    /// Whether the resource is known not to be served in any version.
+    fn lacks(&self, target: &Target) -> bool {
+        let is_listed = |resource: &ApiResource| {
+            resource.target.group == target.group && resource.target.resource == target.resource
+        };
+        let is_of_group = |version: &String| version.split('/').next() == Some(&target.group);
+
+        !self.resources.iter().any(is_listed) && !self.stale.iter().any(is_of_group)
+    }
+}
+
 /// Looks up resources in lazily read discovery, which grows with the number of CRDs. Cheap to clone. Upstream:
 /// `RESTMapper`.
 #[derive(Clone)]
@@ -88,6 +100,16 @@ pub(crate) async fn discover(client: &Client) -> Result<Discovery, Error> {
     Ok(preferred(client::discovery::Discovery::read(client).await?))
 }
 
+/// Whether a list failed because its resource was removed since discovery, as with its CRD.
+pub(crate) async fn was_removed(client: &Client, target: &Target, error: &Error) -> Result<bool, Error> {
+    if error.is_not_found() {
+        return Ok(true);
+    }
+
+    // A 404 without a `Status` may come from a proxy, and the objects may exist.
+    Ok(error.is_not_found_or_unserved() && discover(client).await?.lacks(target))
+}
+
 /// Keeps each resource in its preferred version, which discovery lists first.
 fn preferred(all: client::discovery::Discovery) -> Discovery {
     let mut seen = HashSet::new();
@@ -125,6 +147,24 @@ mod tests {
         let paths: Vec<_> = found.resources.iter().map(|one| one.target.path()).collect();
         assert_eq!(paths, ["/apis/g/v3/as", "/apis/g/v2/bs"]);
         assert_eq!(found.stale, ["g/v1"]);
+    }
+
+    #[test]
+    fn a_resource_is_lacking_only_if_no_version_has_it_and_its_group_is_current() {
+        let group = |name: &str, freshness: &str| {
+            let resources = json!([{"resource": "as", "scope": "Namespaced"}]);
+            json!({"metadata": {"name": name}, "versions": [{"version": "v2", "freshness": freshness, "resources": resources}]})
+        };
+        let document = json!({"items": [group("current", "Current"), group("stale", "Stale")]});
+        let found = parse(document.to_string().as_bytes()).unwrap();
+
+        for (group, resource, expected) in
+            [("current", "as", false), ("current", "bs", true), ("stale", "bs", false), ("gone", "as", true)]
+        {
+            let [group, version, resource] = [group, "v1", resource].map(str::to_owned);
+            let target = Target { group, version, resource, ..Target::default() };
+            assert_eq!(found.lacks(&target), expected, "{}", target.path());
+        }
     }
 }
 

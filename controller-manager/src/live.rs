@@ -186,11 +186,6 @@ pub(crate) async fn dependents_of<O: Object, K: CachedObject>(
     Ok(dependents)
 }
 
-/// Whether the API server has nothing at the path, for which it sends no `Status`.
-pub(crate) fn is_unserved(error: &Error) -> bool {
-    matches!(error, Error::Protocol(page) if page.starts_with("404 "))
-}
-
 /// Treats a write to an object that no longer exists as a success.
 pub(crate) fn ignore_not_found<T>(result: Result<T, Error>) -> Result<(), Error> {
     result.map(drop).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })

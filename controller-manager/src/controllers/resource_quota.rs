@@ -178,7 +178,7 @@ async fn sync(state: Arc<(Context, Arc<ObjectCounts>)>, key: Key) -> Result<Next
             usage.add(ctx, spec, resource.target.in_namespace(&key.namespace)).await;
         }
     }
-    if usage.unlisted.iter().any(|(_, error)| error.is_not_found() || live::is_unserved(error)) {
+    if usage.unlisted.iter().any(|(_, error)| error.is_not_found_or_unserved()) {
         ctx.mapper.reset().await;
     }
 
@@ -274,7 +274,7 @@ fn limits_extended_resources(spec: &ResourceQuotaSpec) -> bool {
 async fn count_extended_resources(ctx: &Context, namespace: &str) -> Result<Amounts, Error> {
     let listed = live::list::<ResourceClaim>(&ctx.client, namespace, ListOptions::default(), |_| true).await;
     let claims = match listed {
-        Err(error) if error.is_not_found() || live::is_unserved(&error) => Vec::new(),
+        Err(error) if error.is_not_found_or_unserved() => Vec::new(),
         listed => listed?,
     };
     if claims.is_empty() {

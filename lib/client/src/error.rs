@@ -45,6 +45,12 @@ impl Error {
         self.code() == Some(404)
     }
 
+    /// There is no such object, or its resource is not served. For an unknown API group, an API server responds with a
+    /// plain-text page instead of a `Status`. So may a proxy, so this does not prove that an object is gone.
+    pub fn is_not_found_or_unserved(&self) -> bool {
+        self.is_not_found() || matches!(self, Self::Protocol(page) if page.starts_with("404 "))
+    }
+
     /// The object changed since it was read: read it again.
     pub fn is_conflict(&self) -> bool {
         self.reason() == "Conflict"
@@ -191,5 +197,18 @@ mod tests {
         };
         assert_eq!((error(429).code(), error(429).reason()), (Some(429), "TooManyRequests"));
         assert!(!error(404).is_not_found());
+    }
+
+    #[test]
+    fn an_unserved_resource_has_a_status_or_a_page() {
+        for (body, expected) in
+            [(r#"{"code": 404}"#, true), ("404 page not found\n", true), ("bad gateway", false)]
+        {
+            assert_eq!(
+                Error::from_status_json(body.as_bytes()).is_not_found_or_unserved(),
+                expected,
+                "{body}"
+            );
+        }
     }
 }

@@ -200,7 +200,7 @@ fn start_optional<K: Object>(
         tokio::select! {
             biased;
             () = &mut listed => return,
-            _ = unserved::probe(&client, &targets, Error::is_not_found) => {}
+            _ = unserved::probe(&client, &targets, Error::is_not_found_or_unserved) => {}
         }
         warn!(
             resource = K::URL_PATH_SEGMENT,

@@ -61,5 +61,6 @@ pub(super) fn start_taint_rules(
 /// Ends when one of the kinds is not served, or is forbidden: without the API, upstream's role lacks it too.
 async fn unavailable(client: &Client) -> Error {
     let targets = [Target::of::<ResourceClaim>(), Target::of::<ResourceSlice>(), Target::of::<DeviceClass>()];
-    unserved::probe(client, &targets, |error| matches!(error.code(), Some(403 | 404))).await
+    unserved::probe(client, &targets, |error| error.code() == Some(403) || error.is_not_found_or_unserved())
+        .await
 }

@@ -60,7 +60,9 @@ impl PodGroupLister {
         let result = match tokio::time::timeout(LIST_TIMEOUT, self.client.list(&target, &options)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(match error.code() {
-                Some(404) => ListError::Unavailable("the cluster has no PodGroup API"),
+                _ if error.is_not_found_or_unserved() => {
+                    ListError::Unavailable("the cluster has no PodGroup API")
+                }
                 Some(403) => ListError::Unavailable("the scheduler may not list PodGroups"),
                 _ => ListError::Failed(error.to_string()),
             }),

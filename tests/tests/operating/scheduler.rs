@@ -219,6 +219,23 @@ fn an_extender_filters_scores_reviews_victims_and_binds() -> Result<()> {
 }
 
 #[test]
+fn without_the_crd_a_pod_of_a_group_is_scheduled_on_its_own() -> Result<()> {
+    let cluster = Cluster::start()?;
+    // Without the permission, the list would fail with 403 before the API server looks for the resource.
+    let subjects = json!([{"kind": "User", "name": "system:kube-scheduler"}]);
+    let role = json!({"kind": "ClusterRole", "name": "cluster-admin"});
+    let binding = json!({"metadata": {"name": "scheduler"}, "roleRef": role, "subjects": subjects});
+    cluster.create("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding)?;
+    eventually("the scheduler's permission", || {
+        cluster.server.request("scheduler", "GET /api/v1/secrets", NONE, 200)
+    })?;
+
+    let _scheduler = cluster.schedule(json!({}))?;
+    cluster.pod("grouped", cpus(1), json!({GROUP: "first"}), json!({}))?;
+    cluster.node_of("grouped").map(drop)
+}
+
+#[test]
 fn groups_by_label_and_by_object_run_whole_or_wait() -> Result<()> {
     let cluster = Cluster::start()?;
     for document in include_str!("../../../deploy/manifests/pod-groups.yaml").split("---\n") {

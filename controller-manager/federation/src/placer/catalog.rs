@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::discovery::{Discovery, Resource};
-use client::{Client, Error, ListOptions, Target, View};
+use client::{Client, ListOptions, Target, View};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use parking_lot::RwLock;
 use process::Backoff;
@@ -87,11 +87,6 @@ impl Catalog {
             client::list_and_watch_paged(client, &crds, &options, View::Metadata, |_| outdated.notify_one());
         tokio::join!(refresh, watch);
     }
-}
-
-/// Whether an object is not found, or its kind or subresource is not served, for which there is no `Status`.
-pub(super) fn is_absent(error: &Error) -> bool {
-    error.is_not_found() || matches!(error, Error::Protocol(page) if page.starts_with("404 "))
 }
 
 fn placeable(resources: &[Resource]) -> Kinds {

@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
-use super::catalog::is_absent;
 use super::decision::Decision;
 use super::hub::Hub;
 use super::{aggregate, status};
@@ -59,7 +58,7 @@ async fn write_status(hub: &Hub, id: &Id, decision: &Decision, status: Value) ->
     let options = WriteOptions { field_manager: MANAGER, ..WriteOptions::default() };
     match hub.client.patch(&id.target().sub("status"), PatchKind::Merge, patch.into(), &options).await {
         // The template is gone, or its kind has no status subresource.
-        Err(error) if is_absent(&error) => Ok(()),
+        Err(error) if error.is_not_found_or_unserved() => Ok(()),
         written => written.map(drop),
     }
 }

@@ -10,7 +10,6 @@ use process::{Backoff, Drain};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::catalog::is_absent;
 use super::copy::MemberCopy;
 use super::decision::{DesiredCopy, Progress};
 use crate::kinds::{CLAIM, Id, KINDS, Kind, ON_DEMAND};
@@ -180,7 +179,7 @@ impl Syncer {
         loop {
             tokio::time::sleep(GRANT_CHECK_PERIOD).await;
             let listed = self.try_list(client, collection).await;
-            if listed.is_err_and(|error| error.code() == Some(403) || is_absent(&error)) {
+            if listed.is_err_and(|error| error.code() == Some(403) || error.is_not_found_or_unserved()) {
                 return;
             }
         }
@@ -199,7 +198,7 @@ impl Syncer {
                     self.name,
                     resource.trim_end_matches('.')
                 )),
-                Err(error) if is_absent(&error) => Some(format!(
+                Err(error) if error.is_not_found_or_unserved() => Some(format!(
                     "the member does not serve {} {}: install its CRD there",
                     kind.api_version(),
                     kind.name

@@ -21,9 +21,9 @@ use self::connections::Connections;
 use self::graph::{Collection, Item, ORPHAN};
 use self::monitors::Monitors;
 use self::plan::{Action, OwnerState};
-use crate::live;
 use crate::setup::Setup;
 use crate::steps::Steps;
+use crate::{discovery, live};
 
 const NAME: &str = "garbage-collector-controller";
 const WORKERS: usize = 20;
@@ -171,7 +171,7 @@ impl Collector {
         let was_deleted = || self.monitors.read(|graph| graph.was_deleted(reference, item));
         let meta = match self.read(target).await {
             // The owner's CRD was deleted since discovery.
-            Err(error) if (error.is_not_found() || live::is_unserved(&error)) && was_deleted() => None,
+            Err(error) if error.is_not_found_or_unserved() && was_deleted() => None,
             meta => meta?.filter(|meta| meta.uid.as_ref() == Some(&reference.uid)),
         };
         Ok(meta.map_or(OwnerState::Absent, |meta| state(&Item::new(&item.collection, &meta))))
@@ -241,9 +241,10 @@ impl Collector {
                 }
             };
             match live::scan_metadata(&self.client, &target, keep).await {
-                // Its CRD was deleted since discovery.
-                Err(error) if error.is_not_found() => {}
-                result => result?,
+                Err(error) if !discovery::was_removed(&self.client, &target, &error).await? => {
+                    return Err(error);
+                }
+                _ => {}
             }
             let collection = Arc::new(Collection { target, kind: resource.kind });
             for meta in dependents {

@@ -15,7 +15,6 @@ use serde::de::DeserializeOwned;
 use super::metric::{Metric, MetricError, Reading, Sample, Source, milli};
 use super::scales::{self, group_version};
 use crate::discovery::RestMapper;
-use crate::live::is_unserved;
 
 /// How long an adapter that does not respond can keep a worker from the other autoscalers.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -97,7 +96,7 @@ impl MetricsApi<'_> {
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let response = tokio::time::timeout(TIMEOUT, self.client.document(path, "application/json")).await;
         let json = match response.map_err(|_| Error::Unreachable(format!("timed out after {TIMEOUT:?}")))? {
-            Err(error) if is_unserved(&error) => {
+            Err(error @ Error::Protocol(_)) if error.is_not_found_or_unserved() => {
                 let message = Some("the server could not find the requested resource".to_owned());
                 return Err(Error::Api(Box::new(Status { code: Some(404), message, ..Status::default() })));
             }

@@ -8,7 +8,6 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::discovery::{ApiResource, RestMapper};
-use crate::live::is_unserved;
 
 /// How long discovery is cached for a kind that it lacks.
 const MISS_TTL: Duration = Duration::from_secs(1);
@@ -53,7 +52,7 @@ impl Scale {
         let has_alternative = named != preferred && !named.version.is_empty() && is_plain;
         match Self::read(client, preferred).await {
             // A CRD may have the subresource in some of its versions only.
-            Err(error) if (error.is_not_found() || is_unserved(&error)) && has_alternative => {
+            Err(error) if error.is_not_found_or_unserved() && has_alternative => {
                 Self::read(client, named).await.map_err(|_| error)
             }
             result => result,

@@ -153,8 +153,8 @@ async fn delete_collection(
 async fn list(ctx: &Context, target: &Target) -> Result<Vec<ObjectMeta>, Error> {
     let mut items = Vec::new();
     match live::scan_metadata(&ctx.client, target, |metadata| items.push(metadata)).await {
-        // The resource went away since discovery.
-        Err(error) if error.is_not_found() || error.code() == Some(405) => Ok(Vec::new()),
+        Err(error) if error.code() == Some(405) => Ok(Vec::new()),
+        Err(error) if discovery::was_removed(&ctx.client, target, &error).await? => Ok(Vec::new()),
         result => result.map(|()| items),
     }
 }
