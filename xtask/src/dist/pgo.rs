@@ -63,6 +63,10 @@ impl Trainer {
             NO_VALUE_PROFILES,
             // A few loops over bytes have most of the counts, and would leave a request's other code lukewarm.
             "-Cllvm-args=-profile-summary-cutoff-hot=999000",
+            // By default, a hot call inlines nearly any function, and with it a copy of all its cold blocks. That makes
+            // the hot crates half as large again, and the packages too large.
+            "-Cllvm-args=-inline-enable-cost-benefit-analysis=false",
+            "-Cllvm-args=-hot-callsite-threshold=500",
             // By default, all but the hottest 95% of the counts would be optimized for size.
             "-Cllvm-args=-pgso-cold-code-only",
             // Code that never ran gets pages of its own, which then take no memory.
@@ -72,9 +76,12 @@ impl Trainer {
             "-Cllvm-args=-mfs-psi-cutoff=0",
             // GNU ld does not group the default prefix, and would leave that code between the functions that ran.
             "-Cllvm-args=-bbsections-cold-text-prefix=.text.unlikely.",
-            "-Clink-arg=-Wl,-z,keep-text-section-prefix",
         ];
-        Ok(Variant { name: "optimized", flags: flags.map(str::to_owned).into() })
+        // rustc's own linker, LLD, groups that code only on request. The portable toolchain's GNU ld warns of the flag.
+        let linker_flag = (!toolchain.is_portable()).then_some("-Clink-arg=-Wl,-z,keep-text-section-prefix");
+
+        let flags = flags.into_iter().chain(linker_flag).map(str::to_owned).collect();
+        Ok(Variant { name: "optimized", flags })
     }
 
     fn merge(&self, counts: &Path, merged: &Path) -> Result<()> {
