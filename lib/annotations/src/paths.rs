@@ -28,8 +28,16 @@ pub enum PathKind {
     Regex,
 }
 
+/// The annotations of an Ingress that turn paths into regular expressions.
+#[derive(Clone, Copy)]
+pub struct RegexAnnotations<'a> {
+    use_regex: bool,
+    rewrite_target: Option<&'a str>,
+}
+
 impl<'a> HostPath<'a> {
-    /// Classifies a rule's path. `uses_regex` is whether any rule of the namespace for this host [does](uses_regex).
+    /// Classifies a rule's path. `uses_regex` is whether [`RegexAnnotations`] apply to any rule of the namespace for
+    /// this host.
     pub fn of(host: &'a str, path: &'a str, is_exact: bool, uses_regex: bool) -> Self {
         let is_literal = matches!(path, "" | "/")
             || path.starts_with(CHALLENGE_PATH)
@@ -53,11 +61,17 @@ impl<'a> HostPath<'a> {
     }
 }
 
-/// Whether a rule with these paths makes all paths of its host regular expressions, as ingress-nginx's
-/// `enforceRegexModifier`.
-pub fn uses_regex<'a>(metadata: &Annotated, mut paths: impl Iterator<Item = &'a str>) -> bool {
-    is_true(metadata, "use-regex")
-        || get(metadata, "rewrite-target").is_some_and(|target| paths.any(|path| path != target))
+impl<'a> RegexAnnotations<'a> {
+    /// Reads the annotations. Do so once for an Ingress, since its author chooses their length and the number of paths.
+    pub fn of(metadata: &'a Annotated) -> Self {
+        Self { use_regex: is_true(metadata, "use-regex"), rewrite_target: get(metadata, "rewrite-target") }
+    }
+
+    /// Whether a rule with these paths makes all paths of its host regular expressions, as ingress-nginx's
+    /// `enforceRegexModifier`.
+    pub fn apply_to<'p>(self, mut paths: impl Iterator<Item = &'p str>) -> bool {
+        self.use_regex || self.rewrite_target.is_some_and(|target| paths.any(|path| path != target))
+    }
 }
 
 /// The text that every match starts with, if the path looks like a pattern.

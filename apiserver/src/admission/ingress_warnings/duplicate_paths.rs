@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::once;
 
-use annotations::paths::{HostPath, uses_regex};
+use annotations::paths::{HostPath, RegexAnnotations};
 use annotations::shared_hosts::is_annotated;
 use annotations::{Annotated, traefik};
 use api::json::JsonExt;
@@ -95,9 +95,9 @@ fn regex_hosts(ingress: &Value) -> Vec<(&str, &str)> {
         return Vec::new();
     }
 
-    let has_patterns = |rule: &&Value| {
-        uses_regex(&metadata, rule["http"]["paths"].items().iter().map(|spec| spec["path"].str()))
-    };
+    let regex = RegexAnnotations::of(&metadata);
+    let has_patterns =
+        |rule: &&Value| regex.apply_to(rule["http"]["paths"].items().iter().map(|spec| spec["path"].str()));
     let rules = ingress["spec"]["rules"].items().iter().filter(has_patterns);
     rules.map(|rule| (ingress["metadata"]["namespace"].str(), rule["host"].str())).collect()
 }
@@ -156,6 +156,8 @@ impl<'a> Routing<'a> {
     }
 
     fn paths(&self, regex_hosts: &RegexHosts<'a>) -> impl Iterator<Item = RulePath<'a>> {
+        let regex = RegexAnnotations::of(&self.metadata);
+
         self.object["spec"]["rules"].items().iter().flat_map(move |rule| {
             let host = rule["host"].str();
             let is_regex_host = regex_hosts.contains(&(self.namespace, host));
@@ -163,7 +165,7 @@ impl<'a> Routing<'a> {
             rule["http"]["paths"].items().iter().map(move |spec| {
                 let (path, is_exact) = (spec["path"].str(), spec["pathType"] == "Exact");
                 let text = if path.is_empty() { "/" } else { path };
-                let gets_slash = !is_exact && !text.ends_with('/') && !uses_regex(&self.metadata, once(text));
+                let gets_slash = !is_exact && !text.ends_with('/') && !regex.apply_to(once(text));
                 RulePath { at: HostPath::of(host, path, is_exact, is_regex_host), text, gets_slash }
             })
         })

@@ -17,7 +17,7 @@ mod unmatched;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use annotations::paths::{HostPath, PathKind, literal_start, uses_regex};
+use annotations::paths::{HostPath, PathKind, RegexAnnotations, literal_start};
 use annotations::values::MAX_ALIASES;
 use client::Key;
 use http::StatusCode;
@@ -140,11 +140,11 @@ pub(super) fn translate<'a>(
             all.servers.add(key, object, cache, &mut all.warnings);
             all.servers.client_checks.add((cluster, cache), key, object, &mut all.warnings);
         }
+        let regex = RegexAnnotations::of(&object.body.metadata);
         for rule in object.body.spec.rules.iter().filter(|_| !is_canary) {
             if !all.is_foreign(key, &rule.host) {
                 let paths = rule.http.paths.iter().map(|path| &*path.path);
-                *all.rule_hosts.entry((&key.namespace, &rule.host)).or_default() |=
-                    uses_regex(&object.body.metadata, paths);
+                *all.rule_hosts.entry((&key.namespace, &rule.host)).or_default() |= regex.apply_to(paths);
             }
         }
         served.push((is_canary, key, object, class));
