@@ -144,6 +144,27 @@ fn without_sudo_typed_the_environment_reaches_the_build() -> Result<()> {
 }
 
 #[test]
+fn a_clone_runs_its_own_code_and_is_built_only_after_another() -> Result<()> {
+    let script = format!(
+        r#"
+        . "$REPO/deploy/lib.sh"
+        export CARGO_TARGET_DIR=$PWD/target PATH=$(dirname "{cargo}"):$PATH WINDLASS_BUILD_UID=$EUID
+        for clone in first 'the second'; do
+            mkdir -p "$clone/src"
+            printf '%s\n' '[package]' 'name = "example"' 'edition = "2024"' >"$clone/Cargo.toml"
+            echo "fn main() {{ println!(\"$clone\") }}" >"$clone/src/main.rs"
+        done
+        for clone in first 'the second' 'the second'; do
+            (cd "$clone" && remove_other_clones_build dev && cargo run 2>&1) | grep -oE 'Compiling|^[a-z].*'
+        done
+        "#,
+        cargo = env!("CARGO")
+    );
+    assert_eq!(run("", &script)?, ["Compiling", "first", "Compiling", "the second", "the second"]);
+    Ok(())
+}
+
+#[test]
 fn findings_of_another_version_of_a_linter_fail_no_stage() -> Result<()> {
     let script = format!(
         r#"
