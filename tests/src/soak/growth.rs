@@ -5,6 +5,9 @@ use std::time::Duration;
 
 /// In a shorter run, bounded caches still fill during the second half.
 pub const MIN_DURATION: Duration = Duration::from_secs(30 * 60);
+/// An API server keeps the last 100 events of each resource however old they are, and 8 MiB of recent encodings. The
+/// soak's tenants take this long to fill most of that.
+const API_SERVER_WARM_UP: Duration = Duration::from_secs(25 * 60);
 const MIN_SAMPLES_PER_WINDOW: usize = 8;
 const MIB: u64 = 1 << 20;
 /// Two checkpoint intervals of 128 MiB, which with their framing touch up to six segments of 64 MiB; a preallocated
@@ -60,7 +63,7 @@ pub enum Verdict {
     Restarted,
     /// A window has too few samples.
     TooFewSamples,
-    /// The run is shorter than [`MIN_DURATION`].
+    /// The run is shorter than [`MIN_DURATION`], or too short for an API server's caches to fill.
     RunTooShort,
 }
 
@@ -99,6 +102,18 @@ pub fn judge(resource: Resource, samples: &[Sample], duration: Duration) -> Verd
     let tolerance = noise.max(first / 20);
     let rises = floors.windows(2).all(|pair| pair[1] > pair[0] + tolerance / 4);
     if rises && third > first + tolerance { Verdict::Grows(floors) } else { Verdict::Steady(floors) }
+}
+
+/// Like [`judge`], but growth counts only if the API server had filled its caches before the second half.
+pub fn judge_api_server_memory(samples: &[Sample], duration: Duration) -> Verdict {
+    let pid = samples.iter().rfind(|sample| sample.at < duration).and_then(|sample| sample.pid);
+    let started = samples.iter().find(|sample| sample.pid == pid).map_or(duration, |sample| sample.at);
+    let is_warm = started + API_SERVER_WARM_UP <= duration / 2;
+
+    match judge(Resource::MemoryBytes, samples, duration) {
+        Verdict::Grows(_) if !is_warm => Verdict::RunTooShort,
+        verdict => verdict,
+    }
 }
 
 /// Counts the distinct label values in `/metrics`. Series would be no measure: they multiply whenever a fault brings an
@@ -160,6 +175,19 @@ mod tests {
         }
         assert!(matches!(memory(|second| u64::from(second > 2700) * 20_000), Verdict::Steady(_)));
         assert!(matches!(memory(|second| u64::from(second % 600 > 400) * second * 99), Verdict::Steady(_)));
+    }
+
+    #[test]
+    fn an_api_server_is_judged_once_its_caches_are_full() {
+        let mut samples = series(|second| 30 * MIB + second * MIB / 200);
+        assert!(matches!(judge_api_server_memory(&samples, HOUR), Verdict::Grows(_)));
+        assert_eq!(judge_api_server_memory(&samples, HOUR / 2), Verdict::RunTooShort);
+
+        samples[..100].iter_mut().for_each(|sample| sample.pid = Some(2));
+        assert_eq!(judge_api_server_memory(&samples, HOUR), Verdict::RunTooShort);
+
+        samples[300..].iter_mut().for_each(|sample| sample.pid = Some(3));
+        assert_eq!(judge_api_server_memory(&samples, HOUR), Verdict::Restarted);
     }
 
     #[test]

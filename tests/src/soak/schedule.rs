@@ -9,12 +9,14 @@ use rand::{Rng, SeedableRng};
 /// The lab's hosts.
 pub const HOSTS: [&str; 5] = ["cp1", "cp2", "cp3", "worker1", "worker2"];
 /// The hosts on which nothing is restarted after [`Fault::MoveLeaders`], so that a leak accumulates there.
-pub const LONG_LIVED: [&str; 3] = [LEADER, "cp2", "worker1"];
+pub const LONG_LIVED: [&str; 3] = [LEADER, NEVER_RESTARTED, "worker1"];
 /// The host that gets the Leases. It is not cut off afterwards either, since a leader that loses its Lease exits.
 pub const LEADER: &str = "cp3";
 /// The services that elect a leader.
 pub const ELECTED: [&str; 3] = ["scheduler", "controller-manager", "ingress-controller"];
 
+/// An API server's caches take half of a run to fill, so one must run from the start for a leak to show.
+const NEVER_RESTARTED: &str = "cp2";
 const NODE_SERVICES: [&str; 4] = ["containerd", "agent", "kubelet", "proxy"];
 const CONTROL_PLANE_SERVICES: [&str; 3] = ["store", "apiserver", "ingress"];
 const INTERVAL_SECONDS: usize = 60;
@@ -69,10 +71,11 @@ enum Kind {
 }
 
 fn draw(kind: Kind, have_leaders_moved: bool, random: &mut StdRng) -> Fault {
-    let spared: &[&str] = match kind {
-        _ if !have_leaders_moved => &[],
-        Kind::Cut => &[LEADER],
-        Kind::Stop | Kind::Kill => &LONG_LIVED,
+    let spared: &[&str] = match (kind, have_leaders_moved) {
+        (Kind::Cut, false) => &[],
+        (Kind::Cut, true) => &[LEADER],
+        (Kind::Stop | Kind::Kill, false) => &[NEVER_RESTARTED],
+        (Kind::Stop | Kind::Kill, true) => &LONG_LIVED,
     };
     let hosts: Vec<_> = HOSTS.into_iter().filter(|host| !spared.contains(host)).collect();
     let host = *hosts.choose(random).expect("some hosts are never spared");
@@ -109,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn long_lived_hosts_are_spared_only_after_the_leaders_have_moved() {
+    fn one_host_is_never_restarted_and_two_more_are_spared_after_the_leaders_have_moved() {
         let mut stopped = HashSet::new();
         for seed in 0..50 {
             let mut have_moved = false;
             for (_, fault) in plan(seed, HOUR) {
                 match (fault, have_moved) {
                     (Fault::MoveLeaders, _) => have_moved = true,
-                    (Fault::Stop(host, _), false) => stopped.extend([host]),
+                    (Fault::Stop(host, _) | Fault::Kill(host, _), false) => stopped.extend([host]),
                     (_, false) => {}
                     (Fault::Cut(host, _), true) => assert_ne!(host, LEADER),
                     (Fault::Stop(host, _) | Fault::Kill(host, _), true) => {
@@ -125,6 +128,6 @@ mod tests {
                 }
             }
         }
-        assert_eq!(stopped, HOSTS.into());
+        assert_eq!(stopped, ["cp1", "cp3", "worker1", "worker2"].into());
     }
 }

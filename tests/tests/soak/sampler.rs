@@ -56,7 +56,10 @@ pub(crate) fn run(cluster: &Cluster, run: &Run, duration: Duration, output: &Pat
     }
     let mut file = File::create(output.join("growth.txt"))?;
     for ((host, subject, resource), samples) in series {
-        let verdict = growth::judge(resource, &samples, duration);
+        let verdict = match (subject, resource) {
+            ("apiserver", Resource::MemoryBytes) => growth::judge_api_server_memory(&samples, duration),
+            _ => growth::judge(resource, &samples, duration),
+        };
         let line = format!("{host} {subject} {resource:?}: {verdict:?}");
         writeln!(file, "{line}")?;
         if !matches!(verdict, Verdict::Steady(_) | Verdict::RunTooShort) {
