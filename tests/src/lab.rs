@@ -261,6 +261,8 @@ fn succeed(output: Output, arguments: &[&str]) -> Result<String> {
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest pause after a slow attempt.
+const MAX_BACKOFF: Duration = Duration::from_millis(1500);
 /// Longer waits are printed, to show where a slow test spends its time.
 const SLOW_WAIT: Duration = Duration::from_secs(5);
 
@@ -268,6 +270,7 @@ const SLOW_WAIT: Duration = Duration::from_secs(5);
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
+        let attempt_started = Instant::now();
         match attempt() {
             Ok(found) => {
                 if started.elapsed() > SLOW_WAIT {
@@ -278,10 +281,17 @@ pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Resu
             Err(error) if started.elapsed() > TIMEOUT => {
                 return Err(error.context(format!("timed out waiting for: {what}")));
             }
-            // Most attempts start a process, so a long wait polls less often.
-            Err(_) => std::thread::sleep(started.elapsed().clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)),
+            Err(_) => std::thread::sleep(poll_interval(started.elapsed(), attempt_started.elapsed())),
         }
     }
+}
+
+/// Most attempts start a process, so a long wait polls less often. Slow attempts are the sign of a busy machine, on
+/// which polling would take the CPU from the cluster that it waits for.
+fn poll_interval(waited: Duration, last_attempt: Duration) -> Duration {
+    let interval = waited.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+    let backoff = (3 * last_attempt).min(waited / 2).min(MAX_BACKOFF);
+    interval.max(backoff)
 }
 
 /// Fails with what was found unless it is as expected.

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use windlass_tests::lab::{Lab, eventually};
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a write. After it the write counts as unacknowledged, and the next one opens a new connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_WRITES: usize = 10_000;
