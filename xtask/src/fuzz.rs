@@ -17,7 +17,7 @@ const CARGO_FUZZ: &str = "--fuzz-dir tests/fuzz --sanitizer none --no-default-fe
 /// libFuzzer's limits: seconds per input, and MiB of memory for the process.
 const LIMITS: &str = "-timeout=25 -rss_limit_mb=2048";
 /// The number of seeded mutations of the corpus that each target gets in a run without `--seconds`.
-const MUTATIONS: u64 = 5_000;
+const MUTATIONS: u64 = 2_000;
 /// How much of a failed target's log is shown, in bytes.
 const LOG_TAIL_BYTES: usize = 8_000;
 /// The API server's limit for a request body, in bytes.

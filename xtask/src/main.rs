@@ -70,9 +70,9 @@ enum Task {
         #[arg(allow_hyphen_values = true)]
         flags: Vec<String>,
     },
-    /// Run the store under simulation.
+    /// Run the store under simulation, and compare its responses with etcd's. Needs etcd.
     SimulateStore {
-        /// How many seeds to run.
+        /// How many seeds each of the two tests runs.
         #[arg(long, default_value = "10000")]
         seeds: NonZeroU32,
     },
@@ -149,11 +149,15 @@ fn rustc_version(root: &Path) -> Result<String> {
 }
 
 fn simulate_store(root: &Path, seeds: NonZeroU32) -> Result<()> {
-    let mut command =
-        cargo_command(root, "nextest run --release --package windlass-store --lib invariants_hold");
+    let mut command = cargo_command(
+        root,
+        "nextest run --release --package windlass-store invariants_hold responds_as_etcd_does",
+    );
     // This profile has no timeout.
-    command.args(["--profile=extremes", "--no-tests=fail"]).env("WINDLASS_SEEDS", seeds.to_string());
-    ensure!(command.status().context("cannot run cargo nextest")?.success(), "the simulation failed");
+    command.args(["--profile=extremes", "--no-tests=fail"]);
+    command.envs(["WINDLASS_SEEDS", "WINDLASS_SEQUENCES"].map(|name| (name, seeds.to_string())));
+
+    ensure!(command.status().context("cannot run cargo nextest")?.success(), "the store's tests failed");
     Ok(())
 }
 

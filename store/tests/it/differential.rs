@@ -18,7 +18,8 @@ use super::operations::{Generator, Operation};
 use super::server::{Running, alone, channel, directory, eventually, get, put};
 use super::watching::Watching;
 
-const SEQUENCES: u64 = 2_000;
+/// Sequences in an ordinary run. `cargo xtask simulate-store` runs more.
+const SEQUENCES: u64 = 500;
 const OPERATIONS: usize = 15;
 /// One in so many sequences has so many operations.
 const LONG: usize = 249;

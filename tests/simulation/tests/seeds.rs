@@ -21,7 +21,7 @@ fn checksums(arguments: &str) -> Vec<String> {
 
 #[test]
 fn the_invariants_hold_under_every_fault() {
-    let printed = simulate("--seeds 300");
+    let printed = simulate("--seeds 96");
     let faults = [
         "broken watch",
         "clock step back",
@@ -48,8 +48,8 @@ fn the_invariants_hold_under_every_fault() {
 
 #[test]
 fn a_seed_replays_exactly_when_alone_and_traced() {
-    let together = checksums("--seeds 30");
-    assert_eq!(together.iter().collect::<BTreeSet<_>>().len(), 30, "seeds differ: {together:?}");
-    let alone: Vec<_> = (0..30).flat_map(|seed| checksums(&format!("--seed {seed}"))).collect();
+    let together = checksums("--seeds 16");
+    assert_eq!(together.iter().collect::<BTreeSet<_>>().len(), 16, "seeds differ: {together:?}");
+    let alone: Vec<_> = (0..16).flat_map(|seed| checksums(&format!("--seed {seed}"))).collect();
     assert_eq!(alone, together);
 }

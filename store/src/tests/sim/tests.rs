@@ -7,8 +7,10 @@ use super::schedule::{Fault, Step, members, schedule};
 use super::world;
 use crate::planted::{Bug, plant};
 
-/// Seeds in an ordinary run.
-const SEEDS: u64 = 300;
+/// Seeds in an ordinary run. `cargo xtask simulate-store` runs more.
+const SEEDS: u64 = 100;
+/// Seeds within which a planted bug must be found.
+const SEARCH_SEEDS: u64 = 600;
 
 /// Runs a schedule. A panic counts as a failure.
 fn run(seed: u64, schedule: &[Step]) -> Result<usize, String> {
@@ -105,7 +107,7 @@ const BUGS: [(Bug, u64); 17] = [
 fn planted_bugs_are_found() {
     for (bug, likely) in BUGS {
         plant(Some(bug));
-        let mut seeds = std::iter::once(likely).chain(0..2 * SEEDS);
+        let mut seeds = std::iter::once(likely).chain(0..SEARCH_SEEDS);
         let found = seeds.find_map(|seed| run(seed, &schedule(seed)).err().map(|failure| (seed, failure)));
         let (seed, failure) = found.unwrap_or_else(|| panic!("nobody notices {bug:?}"));
         println!("{bug:?}, seed {seed}: {failure:.200}");
