@@ -60,13 +60,13 @@ find_build_user() {
 # Clones share the build directory, and Cargo compares only modification times. It would therefore take another
 # clone's newer build for this one's. The libraries from crates.io are the same for all clones, and stay.
 remove_other_clones_build() { # PROFILE
-  local root foreign dep_info=("$CARGO_TARGET_DIR/${1/#dev/debug}"/*.d)
-  root=$(pwd -P)
-  foreign=$(grep -LsF " ${root// /\\ }/" "${dep_info[@]}" || true)
-  [ -n "$foreign" ] || return 0
+  local directory=$CARGO_TARGET_DIR/${1/#dev/debug} record
+  record=$cache/clones/$(sha256sum <<<"$directory" | cut -c-16)
+  [ "$(cat "$record" 2>/dev/null)" != "$(pwd -P)" ] || return 0
 
-  as_user cargo clean --quiet --workspace --profile "$1"
-  as_user rm -f "${dep_info[@]}"
+  [ ! -d "$directory" ] || as_user cargo clean --quiet --workspace --profile "$1"
+  as_user mkdir -p "$cache/clones"
+  pwd -P | as_user tee "$record" >/dev/null
 }
 
 # Links a static busybox into a directory. Debian's is unpacked, since installing it would remove the package busybox.

@@ -149,6 +149,7 @@ fn a_clone_runs_its_own_code_and_is_built_only_after_another() -> Result<()> {
         r#"
         . "$REPO/deploy/lib.sh"
         export CARGO_TARGET_DIR=$PWD/target PATH=$(dirname "{cargo}"):$PATH WINDLASS_BUILD_UID=$EUID
+        cache=$PWD/cache
         for clone in first 'the second'; do
             mkdir -p "$clone/src"
             printf '%s\n' '[package]' 'name = "example"' 'edition = "2024"' >"$clone/Cargo.toml"
