@@ -24,14 +24,16 @@ jobs:
         - /var/lib
         - /tmp
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD"
       - run: deploy/install-packages binutils curl dpkg-dev mmdebstrap qemu-user rpm xz-utils
       - run: cargo xtask dist --pgo
-      - uses: actions/upload-artifact@v4
+      # Without micromamba, dist only warns, and builds for the container's architecture and glibc.
+      - run: ls target/dist/*arm64*
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/dist
@@ -48,7 +50,7 @@ jobs:
       GH_REPO: ${{ github.repository }}
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: packages
       - run: |
