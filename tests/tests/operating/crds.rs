@@ -1,6 +1,6 @@
 //! The CRD life cycle: before the API server has loaded the CRDs, and during their deletion.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
@@ -96,6 +96,11 @@ fn a_terminating_crd_allows_updates_but_no_creates() -> Result<()> {
     })?;
     let found = server.request("admin", "GET /apis/example.com/v1", NONE, 200)?;
     assert_eq!(found["resources"][0]["verbs"], json!(["delete", "deletecollection", "get", "list", "watch"]));
+    eventually("the deletion to be reported", || {
+        let status = server.request("admin", &format!("GET {crd}"), NONE, 200)?["status"].to_string();
+        ensure!(status.contains("InstanceDeletionInProgress"), "{status}");
+        Ok(())
+    })?;
     eventually("the last finalizer", || {
         let mut held = server.request("admin", &format!("GET {THINGS}/a"), NONE, 200)?;
         held["metadata"]["finalizers"].take();

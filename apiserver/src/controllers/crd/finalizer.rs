@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{RETRY_INTERVAL, metadata, names, resources, update};
+use crate::clock;
 use crate::controllers::Loopback;
 use crate::controllers::retries::{self, Retries, reference};
 use crate::error::Error;
-use crate::registry::crd::FINALIZER;
+use crate::registry::crd::{FINALIZER, set_condition};
 use crate::request::{Request, Verb};
 use crate::storage::{Cache, ChangedKeys};
 
@@ -55,6 +56,7 @@ async fn finalize(client: &Loopback, crds: &Cache, crd: &Value) -> Result<bool, 
         let present = || crds.get("", metadata["name"].str());
         let is_same = || present().is_some_and(|it| it.value()["metadata"]["uid"] == metadata["uid"]);
         if !delete_instances(client, &resource, is_same).await? {
+            report_progress(client, crd).await?;
             return Ok(false);
         }
     }
@@ -62,6 +64,15 @@ async fn finalize(client: &Loopback, crds: &Cache, crd: &Value) -> Result<bool, 
     let rest: Vec<_> = finalizers.into_iter().filter(|finalizer| finalizer != FINALIZER).collect();
     finalized["metadata"]["finalizers"] = json!(rest);
     update(client, &finalized, "").await.map(|()| true)
+}
+
+/// Says in the `Terminating` condition that the deletion has begun.
+async fn report_progress(client: &Loopback, crd: &Value) -> Result<(), Error> {
+    let mut updated = crd.clone();
+    let condition = ("True", "InstanceDeletionInProgress", "CustomResource deletion is in progress");
+    set_condition(&mut updated["status"], "Terminating", condition, &clock::now());
+
+    if updated == *crd { Ok(()) } else { update(client, &updated, "status").await }
 }
 
 /// Deletes all custom resources, and returns whether none is left. Another server may finish first and the CRD be

@@ -58,7 +58,7 @@ async fn watch(client: &Loopback, cache: &Cache, known: &Check) {
 
         let result = sync_status(client, cache, &mut catalog, &mut registration, &mut retries).await;
         registration.publish(client, cache, &mut retries).await;
-        let resync = result.inspect_err(|error| info!(%error, "CRDs are not in sync yet")).is_err();
+        let resync = result.inspect_err(|error| info!(%error, "CRDs are not in sync yet")).unwrap_or(true);
         retries::wait(&[retries.next(), resync.then(|| Instant::now() + RETRY_INTERVAL)], changes.changed())
             .await;
     }
@@ -85,14 +85,14 @@ fn serve(client: &Loopback, catalog: &mut Catalog, registration: &mut Registrati
     }
 }
 
-/// Writes accepted names and conditions to the CRDs' status. Stops after the first write, to start over.
+/// Writes accepted names and conditions to the CRDs' status. Stops after the first write and returns true, to start over.
 async fn sync_status(
     client: &Loopback,
     cache: &Cache,
     catalog: &mut Catalog,
     registration: &mut Registration<'_>,
     retries: &mut Retries,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let mut previous = Box::<str>::default();
     while let Some(Outdated { stored, summary, status }) = catalog.next_outdated(&previous, &clock::now()) {
         previous.clone_from(&stored.name);
@@ -110,10 +110,10 @@ async fn sync_status(
             // A cache without this write would take the kind away again.
             client.caches.fresh(&cache.resource).await?;
             // Others may ask for the same names: decide on them with this result in mind.
-            return Err(Error::Opaque("a CRD's status was updated".to_owned()));
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// The metadata of a CRD, which is far smaller than its schemas.

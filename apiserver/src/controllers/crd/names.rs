@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::json::JsonExt;
 use serde_json::{Value, json};
 
+use crate::error::aggregate;
 use crate::registry::crd::set_condition;
 
 const APPROVAL: &str = "api-approved.kubernetes.io";
@@ -63,13 +64,13 @@ pub(super) fn desired_status<'a>(
 
     let mut accepted = held.as_object().cloned().unwrap_or_default();
     let mut conflict = None;
-    let mut check = |field: &str, names: Vec<&str>, taken: &BTreeSet<&str>, reason: &'static str| match names
-        .iter()
-        .find(|name| !name.is_empty() && taken.contains(*name))
-    {
-        Some(name) => conflict = Some((reason, format!("{name:?} is already in use"))),
-        None if wanted[field].is_null() => drop(accepted.remove(field)),
-        None => drop(accepted.insert(field.to_owned(), wanted[field].clone())),
+    let mut check = |field: &str, names: Vec<&str>, taken: &BTreeSet<&str>, reason: &'static str| {
+        let in_use = names.iter().filter(|name| !name.is_empty() && taken.contains(*name));
+        match aggregate(in_use.map(|name| format!("{name:?} is already in use"))) {
+            Some(message) => conflict = Some((reason, message)),
+            None if wanted[field].is_null() => drop(accepted.remove(field)),
+            None => drop(accepted.insert(field.to_owned(), wanted[field].clone())),
+        }
     };
     check("plural", vec![wanted["plural"].str()], &resources, "PluralConflict");
     check("singular", vec![wanted["singular"].str()], &resources, "SingularConflict");
@@ -141,6 +142,20 @@ mod tests {
         crd["spec"]["conversion"].take();
         crd["status"] = desired_status(&crd, &[], "now").unwrap();
         assert!(is_established(&crd));
+    }
+
+    #[test]
+    fn every_short_name_in_use_is_reported() {
+        let mut first = crd("widgets", "Widget", "wd");
+        first["status"] = desired_status(&first, &[], "now").unwrap();
+        let mut second = crd("others", "Other", "");
+        second["spec"]["names"]["shortNames"] = json!(["wd", "free", "widget"]);
+
+        let status = desired_status(&second, &[first], "now").unwrap();
+        assert_eq!(
+            status["conditions"][0]["message"],
+            r#"["wd" is already in use, "widget" is already in use]"#
+        );
     }
 
     #[test]
