@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// In a shorter run, bounded caches still fill during the second half.
 pub const MIN_DURATION: Duration = Duration::from_secs(30 * 60);
-/// An API server keeps the last 100 events of each resource however old they are, and 8 MiB of recent encodings. The
-/// soak's tenants take this long to fill most of that.
+/// An API server keeps the last 100 events of each resource however old they are. The soak's tenants take about this
+/// long to write as many of each kind.
 const API_SERVER_WARM_UP: Duration = Duration::from_secs(25 * 60);
 const MIN_SAMPLES_PER_WINDOW: usize = 8;
 const MIB: u64 = 1 << 20;
