@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 /// Defines an enum with the list of its variants, whose names are also its text form.
@@ -188,7 +188,7 @@ impl Coverage {
 
     /// Draws one of the `possible` operations: one that has not yet followed `previous`, and of those one that has
     /// run least. Half of the steps are disturbed.
-    pub fn draw(&self, previous: Operation, possible: &[Operation], random: &mut impl Rng) -> Option<Step> {
+    pub fn draw(&self, previous: Operation, possible: &[Operation], random: &mut impl RngExt) -> Option<Step> {
         self.continue_sequence(&[previous], possible, random)
     }
 
@@ -198,7 +198,7 @@ impl Coverage {
         &self,
         passed: &[Operation],
         possible: &[Operation],
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) -> Option<Step> {
         let (on_volumes, others): (Vec<_>, Vec<_>) =
             possible.iter().copied().partition(|operation| operation.touches_volumes());
@@ -214,7 +214,7 @@ impl Coverage {
         &self,
         start: &[Operation],
         possible: &[Operation],
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) -> Option<Step> {
         let rank = |operation: &Operation| {
             let sequence = [start, &[*operation]].concat();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The lab's hosts.
 pub const HOSTS: [&str; 5] = ["cp1", "cp2", "cp3", "worker1", "worker2"];

@@ -1,7 +1,7 @@
 //! The bucket for a cluster's encrypted backups, and what a command needs to read an archive.
 
 use anyhow::{Context, Result};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::json;
 
 use super::admin::Admin;

@@ -1,7 +1,7 @@
 //! What each operation consists of, except the restores, the recoveries and the full node.
 
 use anyhow::{Context, Result, bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use windlass_tests::lifecycle::sequence::{Operation, Step};
 

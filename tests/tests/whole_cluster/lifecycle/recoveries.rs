@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 use windlass_tests::lab::eventually;
 use windlass_tests::lifecycle::remedy::{self, Action};
 
