@@ -105,7 +105,7 @@ fn canonical_base64(text: &str) -> Result<Value, ScalarError> {
     let plain = unbroken.as_deref().unwrap_or(text);
     match STANDARD.decode(plain) {
         Ok(_) => Ok(plain.into()),
-        Err(DecodeError::InvalidLastSymbol(..)) => {
+        Err(DecodeError::InvalidLastSymbol { .. }) => {
             let bytes = LENIENT.decode(plain).unwrap_or_default();
             Ok(STANDARD.encode(bytes).into())
         }
