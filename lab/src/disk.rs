@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use deploy::cluster::record::Cluster;
+use deploy::cluster::record::ClusterRecord;
 use deploy::config::{BuiltIn, ClusterConfig};
 use deploy::files;
 use deploy::machine::{Machine, PKI};
@@ -44,7 +44,7 @@ pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
         host.save()?;
     }
     host.write_files()?.iter().for_each(|note| eprintln!("{}: {note}", machine.name));
-    let mut services = services::all(&host);
+    let mut services = services::desired(&host);
     if lab.partial {
         services.retain(|one| !one.binary.is_absolute() || one.binary.exists());
     }
@@ -59,7 +59,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
     // API servers of the first release may still run, and could not read encrypted Secrets.
     config.disable.insert(BuiltIn::SecretsEncryption);
     let secondary_address = lab.addresses(machine).take(config.service_ranges.len()).nth(1);
-    let mut host = Host {
+    let host = Host {
         machine: machine.clone(),
         secondary_address,
         supervisor: Supervisor::Lab,
@@ -68,23 +68,23 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
         store: machine.control_plane.then(|| StoreStart::new_cluster(&lab.cluster.members)),
         joined: true,
         settings: Default::default(),
-        cluster: Cluster {
-            config: Default::default(),
+        cluster: ClusterRecord {
+            config,
             control_planes: lab.cluster.members.clone(),
             witnesses: Vec::new(),
             ca: keys.file("ca.crt")?.to_owned(),
             // The lab may be one of the first release.
             defaults: 0,
+            raise: None,
         },
         root,
     };
-    host.save_config(config)?;
     if machine.control_plane {
         keys.write(&host.path(PKI))?;
     } else {
         files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
     }
-    leaves::sign_all(&host, &keys)?;
+    leaves::issue_all(&host, &keys)?;
     host.save()?;
     Ok(host)
 }

@@ -266,7 +266,7 @@ fn on_node(lab: &Lab, command: NodeCommand) -> Result<()> {
 
 fn exec(lab: &Lab, node: &str, command: &[String]) -> Result<()> {
     // A damaged host state must not keep out the command that is to inspect it.
-    let containerd = Host::find(&lab.root(node)).ok().flatten().as_ref().and_then(Containerd::of);
+    let containerd = Host::find(&lab.root(node)).ok().flatten().as_ref().and_then(Containerd::on);
     // Messages on a node suggest `wladm` and `wlctl`, which sudo's PATH may lack.
     let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
     path.push(":");

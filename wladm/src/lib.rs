@@ -22,7 +22,6 @@ mod backups;
 pub mod cluster;
 pub mod command;
 pub mod commands;
-mod compat;
 pub mod config;
 mod deadline;
 pub mod files;
@@ -46,8 +45,6 @@ mod terminal;
 pub mod text;
 pub mod toml;
 mod volumes;
-
-pub use compat::*;
 
 /// Runs a future on this thread alone: the lab's commands change namespaces, which a process with several threads may
 /// not.

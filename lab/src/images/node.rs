@@ -31,7 +31,7 @@ impl<'a> Node<'a> {
     /// Lists the content of a running node.
     pub(super) fn open(lab: &'a Lab, name: &'a str) -> Result<Self> {
         let root = lab.root(&lab.machine(name)?.name);
-        let containerd = Host::find(&root)?.as_ref().and_then(Containerd::of);
+        let containerd = Host::find(&root)?.as_ref().and_then(Containerd::on);
         let content_store =
             containerd.map(|own| root.join(&own.root[1..]).join("io.containerd.content.v1.content"));
         let list = spawn(lab, name, &["ctr", "--namespace=k8s.io", "content", "list", "--quiet"])?;

@@ -70,7 +70,7 @@ pub(crate) fn write(lab: &mut Lab, wanted: Option<&Path>) -> Result<String> {
     // A node of the first release has no host state until it reboots.
     if let Some(host) = Host::find(&lab.root(&lab.cluster.members[0].name))? {
         let admin = Subject::user("admin", Some(host.cluster.config.admin_group()));
-        let text = commands::kubeconfig::issue(&host, &admin, &lab.server(), ADMIN_LIFETIME)?;
+        let text = commands::kubeconfig::generate(&host, &admin, &lab.server(), ADMIN_LIFETIME)?;
         sudo::write_secret(&own, &text, lab.owner())?;
     }
     let usual = usual_path();

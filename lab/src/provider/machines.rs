@@ -126,7 +126,7 @@ fn boot_and_join(mut lab: Lab, name: &str) -> Result<()> {
     let mut progress = Progress::new(Timeout { timeout: STEP_TIMEOUT });
     setup::create_nodes(&lab, &mut progress, STEP_TIMEOUT)?;
     let responds = async || {
-        let own = Host::find(&lab.root(name))?.as_ref().and_then(Containerd::of);
+        let own = Host::find(&lab.root(name))?.as_ref().and_then(Containerd::on);
         let mut command = machine::lab_command(&lab)?;
         command.args(["exec", name, "--", "ctr"]);
         command.args(own.map(|own| format!("--address={}", own.socket))).arg("version");

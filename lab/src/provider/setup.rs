@@ -57,7 +57,7 @@ pub(crate) fn apply(lab: &Lab, progress: &mut Progress) -> Result<()> {
             )
         })?;
         write_client_files(lab, machine)?;
-        let mut config = host.config();
+        let mut config = host.cluster.config.clone();
         ensure!(config.cloud_provider.is_none(), "--max-workers needs a cluster without cloudProvider");
         autoscaling.configure(&mut config, lab.config.as_ref());
         // Not the host's copy of the configuration: its agent updates that without restarting anything.

@@ -154,17 +154,17 @@ async fn until_ready(lab: &Lab, boots: &BTreeMap<String, Timestamp>, progress: &
     let first = Host::find(&lab.root(&lab.cluster.members[0].name))?;
     let config = match first {
         Some(host) => host.cluster.config,
-        // A node that the first release booted has no host state, and its configuration no newer field.
-        None => serde_json::from_value(serde_json::to_value(lab.cluster_config())?)?,
+        // A node that the first release booted has no host state.
+        None => lab.cluster_config(),
     };
     let apply = async || {
-        cluster::apply_manifests(&client, &config).await?;
+        cluster::apply_builtins(&client, &config).await?;
         advertise::ports(&client, lab).await
     };
     progress.until("Waiting for the API server", apply).await?;
     for machine in &lab.machines {
         let ready = async || {
-            cluster::ensure_ready(&client, machine, &config).await?;
+            cluster::ensure_node_ready(&client, machine, &config).await?;
             let lease = client.api::<Lease>().get(&Key::new("kube-node-lease", &machine.name)).await?;
             let renewed = lease.and_then(|lease| Some(lease.spec?.renew_time?.0));
             ensure!(renewed.as_ref() >= boots.get(&machine.name), "its kubelet has sent no heartbeat");

@@ -33,7 +33,7 @@ pub(super) fn run(
     let host = Host::find(&lab.root(name))?.with_context(|| {
         format!("{name} must reboot first: run `{}`, then this again", lab.suggest("stop"))
     })?;
-    let running = host.config();
+    let running = host.cluster.config;
     let wanted = change(lab, &running, config, args.node_monitor_grace_period);
     // The node gets the file as the user wrote it, since only there 1.36 differs from an absent release.
     let mut effective = wanted.clone();

@@ -188,7 +188,12 @@ impl Coverage {
 
     /// Draws one of the `possible` operations: one that has not yet followed `previous`, and of those one that has
     /// run least. Half of the steps are disturbed.
-    pub fn draw(&self, previous: Operation, possible: &[Operation], random: &mut impl RngExt) -> Option<Step> {
+    pub fn draw(
+        &self,
+        previous: Operation,
+        possible: &[Operation],
+        random: &mut impl RngExt,
+    ) -> Option<Step> {
         self.continue_sequence(&[previous], possible, random)
     }
 

@@ -27,7 +27,6 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-pub use crate::compat::cluster::{apply_manifests, ensure_ready};
 use crate::config::{BuiltIn, ClusterConfig, Component};
 use crate::machine::Machine;
 
@@ -46,7 +45,7 @@ pub(crate) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-pl
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// Applies the objects that every Windlass cluster has. Idempotent.
-pub(crate) async fn apply_builtins(client: &Client, config: &ClusterConfig) -> Result<()> {
+pub async fn apply_builtins(client: &Client, config: &ClusterConfig) -> Result<()> {
     let autoscaler = config.extra_flag(Component::Scheduler, "cloud-provider").map(|_| NODE_AUTOSCALER);
     previous_release::preserve(client).await?;
     for manifest in MANIFESTS.into_iter().chain(autoscaler) {
@@ -140,11 +139,7 @@ async fn apply(client: &Client, object: &Value) -> Result<()> {
 
 /// Fails unless the machine's node is Ready or, where that waits for the user's CNI plugin, registered. Labels a
 /// control plane as such, which its kubelet may not.
-pub(crate) async fn ensure_node_ready(
-    client: &Client,
-    machine: &Machine,
-    config: &ClusterConfig,
-) -> Result<()> {
+pub async fn ensure_node_ready(client: &Client, machine: &Machine, config: &ClusterConfig) -> Result<()> {
     let (nodes, key) = (client.api::<Node>(), Key::new("", &machine.name));
     let node = nodes.get(&key).await?.with_context(|| format!("{} has not registered", machine.name))?;
     let is_labelled = node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE_LABEL));

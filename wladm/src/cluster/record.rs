@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::NAMESPACE;
 use super::served_release::Raise;
-pub use crate::compat::cluster::Cluster;
 use crate::config::ClusterConfig;
 use crate::format::Format;
 use crate::machine::{API_PORT, Machine};
@@ -31,7 +30,7 @@ pub(crate) type Data = BTreeMap<String, ByteString>;
 
 /// The cluster record: configuration, control planes and CA bundle.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ClusterRecord {
+pub struct ClusterRecord {
     pub config: ClusterConfig,
     /// The hosts that run an API server and a store member.
     pub control_planes: Vec<Machine>,
@@ -231,7 +230,7 @@ mod tests {
         let mut extended = record;
         extended.config.pod_mtu = Some(1400);
         let json = extended.encode().unwrap();
-        let earlier = Format { version: 1, ..FORMAT }.decode::<Cluster>(json.as_bytes(), "the record");
+        let earlier = Format { version: 1, ..FORMAT }.decode::<ClusterRecord>(json.as_bytes(), "the record");
         assert!(earlier.unwrap_err().to_string().contains("version 2 is newer"));
         assert_eq!(FORMAT.decode::<ClusterRecord>(json.as_bytes(), "the record").unwrap(), extended);
     }

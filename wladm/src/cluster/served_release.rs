@@ -17,7 +17,7 @@ const FIRST_WITH_SETTING: [u64; 3] = [0, 5, 0];
 
 /// The last raise of a cluster's release.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Raise {
+pub struct Raise {
     pub from: KubernetesVersion,
     /// The archive from just before, and the host that has it. A cluster whose store is etcd has none.
     pub backup: Option<String>,

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use nix::unistd::User;
 
-pub use crate::compat::host::issue;
 use crate::machine::LOCAL_API;
 use crate::node::host::Host;
 use crate::node::supervisor::Supervisor;
@@ -46,7 +45,7 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
 }
 
 /// A kubeconfig with a new RSA key and certificate for `user`, signed on the control plane `host`.
-pub(crate) fn generate(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
+pub fn generate(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
     let keys = host.keys()?;
     let identity = keys.ca(CLUSTER_CA)?.issue_for(user, &rsa::new_key()?, lifetime)?;
     Ok(crate::kubeconfig::text(

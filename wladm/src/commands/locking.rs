@@ -2,11 +2,11 @@
 
 use super::address::AddressCommand;
 use super::backup::{BackupArgs, RestoreArgs};
-use super::certs::{self, CertsCommand};
+use super::certs;
 use super::config::ConfigCommand;
 use super::join::JoinArgs;
-use super::store::{self, StoreCommand};
-use super::volume::{self, VolumeCommand};
+use super::store;
+use super::volume;
 use crate::node::host::Host;
 use crate::operation::Scope;
 
@@ -38,9 +38,10 @@ impl Locking for certs::Command {
     fn scope(&self) -> Option<Scope> {
         match self {
             // A revocation is urgent, and conflicts with nothing.
-            Self::Signing(CertsCommand::Check) | Self::Revoked | Self::Revoke(_) => None,
-            Self::Signing(CertsCommand::Renew(_)) => Some(Scope::Host),
-            Self::Signing(CertsCommand::RotateCa(_) | CertsCommand::RotateServiceAccountKey(_))
+            Self::Check | Self::Revoked | Self::Revoke(_) => None,
+            Self::Renew(_) => Some(Scope::Host),
+            Self::RotateCa(_)
+            | Self::RotateServiceAccountKey(_)
             | Self::RotateEncryptionKey(_)
             | Self::RotateSealingKey(_) => Some(Scope::Cluster),
         }
@@ -73,10 +74,10 @@ impl Locking for RestoreArgs {
 impl Locking for store::Command {
     fn scope(&self) -> Option<Scope> {
         match self {
-            Self::Maintain(StoreCommand::Status) => None,
-            Self::Maintain(StoreCommand::Recover(_) | StoreCommand::Rebuild(_))
-            | Self::Fence { .. }
-            | Self::Unfence(_) => Some(Scope::Recovery),
+            Self::Status => None,
+            Self::Recover(_) | Self::Rebuild(_) | Self::Fence { .. } | Self::Unfence(_) => {
+                Some(Scope::Recovery)
+            }
         }
     }
 }
@@ -84,11 +85,10 @@ impl Locking for store::Command {
 impl Locking for volume::Command {
     fn scope(&self) -> Option<Scope> {
         match self {
-            Self::Released(VolumeCommand::List) => None,
-            Self::Released(VolumeCommand::Move { .. })
-            | Self::Adopt { .. }
-            | Self::Recover(_)
-            | Self::Import(_) => Some(Scope::Cluster),
+            Self::List => None,
+            Self::Move { .. } | Self::Adopt { .. } | Self::Recover(_) | Self::Import(_) => {
+                Some(Scope::Cluster)
+            }
         }
     }
 }

@@ -33,11 +33,6 @@ enum OutputFormat {
     Json,
 }
 
-/// Runs `wladm status` without flags.
-pub async fn run() -> Result<()> {
-    StatusArgs { output: OutputFormat::Text }.run().await
-}
-
 impl StatusArgs {
     /// Prints the status, warns of drift, and fails with the faults.
     pub async fn run(self) -> Result<()> {

@@ -33,12 +33,23 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands of `wladm volume`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Command {
-    #[command(flatten)]
-    Released(VolumeCommand),
+    /// Show each volume's claim, node, size, use and the age of its best backup, and data that has no PersistentVolume.
+    List,
+    /// Move a claim's data to another node. Its pods are stopped only for the last changes.
+    Move {
+        /// The PersistentVolumeClaim, as NAME or NAMESPACE/NAME.
+        claim: String,
+        /// The claim's namespace [default: default].
+        #[arg(short, long)]
+        namespace: Option<String>,
+        /// The target [default: the scheduler's choice].
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
     /// Use the data that a node holds, when a restore has left its PersistentVolume wrong or missing. Deletes no data.
-    #[non_exhaustive]
     Adopt {
         /// The volume, as pvc-UID, or as its claim's NAMESPACE/NAME.
         volume: String,
@@ -60,30 +71,14 @@ pub enum Command {
     Import(Box<ImportArgs>),
 }
 
-/// The subcommands `list` and `move`. The enum is released, and cannot gain a variant.
-#[derive(Debug, Subcommand)]
-pub enum VolumeCommand {
-    /// Show each volume's claim, node, size, use and the age of its best backup, and data that has no PersistentVolume.
-    List,
-    /// Move a claim's data to another node. Its pods are stopped only for the last changes.
-    Move {
-        /// The PersistentVolumeClaim, as NAME or NAMESPACE/NAME.
-        claim: String,
-        /// The claim's namespace [default: default].
-        #[arg(short, long)]
-        namespace: Option<String>,
-        /// The target [default: the scheduler's choice].
-        #[arg(long, value_name = "NODE")]
-        to: Option<String>,
-        #[command(flatten)]
-        timeout: Timeout,
-    },
-}
-
 /// Runs `wladm volume`.
-pub async fn execute(command: Command) -> Result<()> {
+pub async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Released(command) => run(command).await,
+        Command::List => {
+            let host = Host::open_control_plane()?;
+            list(&host, &host.connect().await?).await
+        }
+        Command::Move { claim, namespace, to, timeout } => move_claim(&claim, namespace, to, timeout).await,
         Command::Recover(args) => args.run().await,
         Command::Import(args) => args.run().await,
         Command::Adopt { volume, node, claim, force, timeout } => {
@@ -95,14 +90,16 @@ pub async fn execute(command: Command) -> Result<()> {
     }
 }
 
-/// Runs `wladm volume list` or `wladm volume move`.
-pub async fn run(command: VolumeCommand) -> Result<()> {
+/// Runs `wladm volume move`.
+async fn move_claim(
+    claim: &str,
+    namespace: Option<String>,
+    to: Option<String>,
+    timeout: Timeout,
+) -> Result<()> {
     let host = Host::open_control_plane()?;
     let client = host.connect().await?;
-    let VolumeCommand::Move { claim, namespace, to, timeout } = command else {
-        return list(&host, &client).await;
-    };
-    let key = claim_key(&claim, namespace.as_deref())?;
+    let key = claim_key(claim, namespace.as_deref())?;
     let claim = client.api::<PersistentVolumeClaim>().get(&key).await?;
     let claim = claim.with_context(|| format!("there is no claim {key}: see `wladm volume list`"))?;
     let bound = claim.spec.and_then(|spec| spec.volume_name).unwrap_or_default();

@@ -20,7 +20,6 @@ const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_hours(1);
 /// them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct BackupConfig {
     pub interval: Text<SignedDuration>,
     /// How many scheduled backups stay.

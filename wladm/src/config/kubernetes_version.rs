@@ -16,7 +16,7 @@ pub(crate) const FLAG: &str = "emulated-version";
 
 /// A release in a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KubernetesVersion(pub Release);
+pub struct KubernetesVersion(pub Release);
 
 impl ClusterConfig {
     /// The release of a cluster that has stored this configuration.

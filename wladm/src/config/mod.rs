@@ -31,7 +31,6 @@ pub use self::ingress::{GatewayAddresses, IngressConfig, PolicyAlias};
 pub use self::proxy::HttpProxy;
 pub use self::registry::{DEFAULT_REGISTRY, Registry};
 pub(crate) use self::restic::ResticLocation;
-pub use crate::compat::config::{Backup, Config};
 use crate::text::Text;
 
 const API_VERSION: &str = "wladm/v1";
@@ -42,7 +41,6 @@ const KIND: &str = "ClusterConfig";
 /// A new field is not serialized while it is unset, and gets a row in `new_fields`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct ClusterConfig {
     pub api_version: String,
     pub kind: String,
@@ -332,7 +330,7 @@ impl Profile {
 }
 
 /// The value of the last `--name` among `flags`; empty if it is given without one.
-pub(crate) fn flag_value<'a>(flags: &'a [String], name: &str) -> Option<&'a str> {
+fn flag_value<'a>(flags: &'a [String], name: &str) -> Option<&'a str> {
     let flags = flags.iter().map(|flag| flag.split_once('=').unwrap_or((flag, "")));
     flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
 }

@@ -91,7 +91,7 @@ impl NewField {
 }
 
 /// The names of `fields`, for a message; empty if there are none.
-pub(crate) fn names(fields: impl Iterator<Item = NewField>) -> String {
+fn names(fields: impl Iterator<Item = NewField>) -> String {
     Vec::from_iter(fields.map(|field| field.name)).join(", ")
 }
 

@@ -30,9 +30,9 @@ const CONVERGED: &str = "/etc/windlass/converged";
 const LOCK: &str = "/run/windlass/wladm.lock";
 
 /// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
-/// `cluster.json` current. Other crates see [`crate::node::Host`], whose fields are those of release 0.4.0.
+/// `cluster.json` current.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Host {
+pub struct Host {
     /// The host's name, primary address and role.
     pub machine: Machine,
     /// The host's address of the other IP family, in a dual-stack cluster.
@@ -70,7 +70,7 @@ pub struct StoreStart {
 
 impl Host {
     /// Loads the host state below `root`, if there is any.
-    pub(crate) fn find(root: &Path) -> Result<Option<Self>> {
+    pub fn find(root: &Path) -> Result<Option<Self>> {
         let Some(host) = FORMAT.read::<Self>(&below(root, HOST))? else { return Ok(None) };
         let cluster = Self::read_cluster(root)?;
         let settings = SETTINGS_FORMAT.read(&below(root, SETTINGS))?.unwrap_or_default();
@@ -78,13 +78,13 @@ impl Host {
     }
 
     /// Loads the copy of the cluster record below `root`.
-    pub(crate) fn read_cluster(root: &Path) -> Result<ClusterRecord> {
+    fn read_cluster(root: &Path) -> Result<ClusterRecord> {
         let path = below(root, CLUSTER);
         record::FORMAT.decode(files::read(&path)?.as_bytes(), &path.to_string_lossy())
     }
 
     /// Loads the state of this host.
-    pub(crate) fn open() -> Result<Self> {
+    pub fn open() -> Result<Self> {
         super::preflight::ensure_root()?;
         Self::find(Path::new("/"))?
             .context("this host is not part of a cluster: `wladm init` creates one, `wladm join` joins one")
@@ -119,7 +119,7 @@ impl Host {
     }
 
     /// Writes both files; `host.json` last, as it marks the host as taken.
-    pub(crate) fn save(&self) -> Result<()> {
+    pub fn save(&self) -> Result<()> {
         self.save_cluster()?;
         files::write_public(&self.path(HOST), FORMAT.encode(self)?).map(drop)
     }
@@ -159,12 +159,12 @@ impl Host {
     }
 
     /// Resolves an absolute path of the host for this process, which may be outside a lab's node.
-    pub(crate) fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+    pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         below(&self.root, path)
     }
 
     /// The path of a file in the host's PKI directory.
-    pub(crate) fn pki(&self, file: &str) -> PathBuf {
+    pub fn pki(&self, file: &str) -> PathBuf {
         self.path(PKI).join(file)
     }
 
@@ -185,7 +185,7 @@ impl Host {
 
     /// Writes the kubeconfigs, the components' configuration files, the container runtime's files and the SELinux
     /// module. Returns notes for the user.
-    pub(crate) fn write_files(&self) -> Result<Vec<String>> {
+    pub fn write_files(&self) -> Result<Vec<String>> {
         let (name, server) = (&self.cluster.config.name, format!("https://{LOCAL_API}"));
         for (file, leaf) in leaves::kubeconfigs(self) {
             files::write_secret(&self.path(ETC).join(file), kubeconfig::for_leaf(name, &server, leaf))?;
@@ -247,5 +247,27 @@ impl Host {
             machine,
             root: root.to_owned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_or_missing_cluster_record_is_an_error() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.cluster.config.pod_mtu = Some(1400);
+        host.save().unwrap();
+        assert_eq!(Host::find(root.path()).unwrap().unwrap().cluster, host.cluster);
+
+        fs::write(host.path(CLUSTER), "{").unwrap();
+        let error = format!("{:#}", Host::find(root.path()).unwrap_err());
+        assert!(error.contains("cluster.json"), "{error}");
+
+        fs::remove_file(host.path(CLUSTER)).unwrap();
+        let error = format!("{:#}", Host::find(root.path()).unwrap_err());
+        assert!(error.contains("cluster.json"), "{error}");
     }
 }

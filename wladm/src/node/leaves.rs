@@ -10,7 +10,6 @@ use rcgen::KeyPair;
 
 use super::host::Host;
 use crate::cluster::csr::{self, Signer};
-pub use crate::compat::host::{discard_proxy_key, sign_all};
 use crate::files;
 use crate::pki::certificate::Certificate;
 use crate::pki::keys::{CLUSTER_CA, FRONT_PROXY_CA, Keys, STORE_CA, digest};
@@ -136,7 +135,7 @@ pub(crate) fn kubeconfigs(host: &Host) -> Vec<(&'static str, &'static str)> {
 }
 
 /// Signs all leaves of `host` anew.
-pub(crate) fn issue_all(host: &Host, keys: &Keys) -> Result<()> {
+pub fn issue_all(host: &Host, keys: &Keys) -> Result<()> {
     required_by(host).iter().try_for_each(|leaf| leaf.sign(host, keys))
 }
 

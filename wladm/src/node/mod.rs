@@ -37,10 +37,8 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use help::help_lacks;
-pub use host::StoreStart;
 pub(crate) use host::lock;
-
-pub use crate::compat::host::Host;
+pub use host::{Host, StoreStart};
 
 /// A binary that a node keeps running, or runs once at each boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,6 @@ use super::runtime::{self, Containerd};
 use super::supervisor::Supervisor;
 use super::{Condition, Service, hardened, ingress, store_user, wildcards};
 use crate::cluster::generations::Feature;
-pub use crate::compat::host::all;
 use crate::config::{BuiltIn, ClusterConfig, Component, kubernetes_version};
 use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::pki::keys::ENCRYPTION;
@@ -44,7 +43,7 @@ pub(crate) fn components(host: &Host) -> impl Iterator<Item = Component> {
 }
 
 /// The services of `host`, each after those it needs.
-pub(crate) fn desired(host: &Host) -> Vec<Service> {
+pub fn desired(host: &Host) -> Vec<Service> {
     let (servers, clients): (Vec<_>, Vec<_>) =
         components(host).partition(|component| *component <= Component::Apiserver);
     let of = |list: Vec<Component>| list.into_iter().map(|one| component(host, one));

@@ -36,7 +36,6 @@ const LOST: &str = "this command has lost its lock, so another may have changed 
 
 /// What a command must exclude.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Scope {
     /// Other commands on this host.
     Host,

@@ -14,10 +14,19 @@ use crate::pki::shared_key::SharedKey;
 
 /// The subcommands of `wladm certs`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Command {
-    #[command(flatten)]
-    Signing(CertsCommand),
+    /// List this host's CAs and certificates. Fails if any is expired, unreadable or untrusted.
+    Check,
+    /// Renew this host's certificates now. The agent does so by itself before they expire.
+    Renew(renew::RenewArgs),
+    /// Replace the cluster, store and front-proxy CAs, and reissue every host's certificates.
+    ///
+    /// The old CAs stay trusted until `--finish`, which invalidates earlier kubeconfigs and join tokens.
+    RotateCa(rotate::RotateArgs),
+    /// Replace the key that signs service-account tokens.
+    ///
+    /// The old key stays trusted until `--finish`, which invalidates the tokens that it signed.
+    RotateServiceAccountKey(rotate::RotateArgs),
     /// Replace the key that encrypts Secrets in the store, and re-encrypt them.
     ///
     /// Every control plane must be up. The old key stays until `--finish`.
@@ -36,38 +45,14 @@ impl Command {
     /// Runs `wladm certs`.
     pub async fn run(self) -> Result<()> {
         match self {
-            Self::Signing(command) => run(command).await,
+            Self::Check => check::run(),
+            Self::Renew(args) => renew::run(&args).await,
+            Self::RotateCa(args) => rotate::run(SharedKey::CAS, &args).await,
+            Self::RotateServiceAccountKey(args) => rotate::run(SharedKey::SERVICE_ACCOUNT, &args).await,
             Self::RotateEncryptionKey(args) => rotate::run(SharedKey::Encryption, &args.into()).await,
             Self::RotateSealingKey(args) => rotate::run(SharedKey::Sealing, &args.into()).await,
             Self::Revoke(args) => revoke::run(&args).await,
             Self::Revoked => revoke::list().await,
         }
-    }
-}
-
-/// The subcommands of `wladm certs` that maintain certificates and signing keys.
-#[derive(Debug, Subcommand)]
-pub enum CertsCommand {
-    /// List this host's CAs and certificates. Fails if any is expired, unreadable or untrusted.
-    Check,
-    /// Renew this host's certificates now. The agent does so by itself before they expire.
-    Renew(renew::RenewArgs),
-    /// Replace the cluster, store and front-proxy CAs, and reissue every host's certificates.
-    ///
-    /// The old CAs stay trusted until `--finish`, which invalidates earlier kubeconfigs and join tokens.
-    RotateCa(rotate::RotateArgs),
-    /// Replace the key that signs service-account tokens.
-    ///
-    /// The old key stays trusted until `--finish`, which invalidates the tokens that it signed.
-    RotateServiceAccountKey(rotate::RotateArgs),
-}
-
-/// Runs a [`CertsCommand`].
-pub async fn run(command: CertsCommand) -> Result<()> {
-    match command {
-        CertsCommand::Check => check::run(),
-        CertsCommand::Renew(args) => renew::run(&args).await,
-        CertsCommand::RotateCa(args) => rotate::run(SharedKey::CAS, &args).await,
-        CertsCommand::RotateServiceAccountKey(args) => rotate::run(SharedKey::SERVICE_ACCOUNT, &args).await,
     }
 }

@@ -44,10 +44,8 @@ const CLUSTER_FILE: &str = "cluster.yaml";
 
 /// The subcommands of `wladm migrate`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Command {
     /// Read the old cluster, and write the new one's configuration and a list of all that differs. Changes no cluster.
-    #[non_exhaustive]
     Plan {
         /// An administrator's kubeconfig of the old cluster.
         #[arg(long, value_name = "KUBECONFIG")]

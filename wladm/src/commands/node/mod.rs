@@ -1,6 +1,5 @@
 //! `wladm node`: drains a host, or takes it out of the cluster.
 
-mod compat;
 mod strays;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -8,13 +7,11 @@ use clap::Subcommand;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::Node;
 
-pub use self::compat::{NodeCommand, run};
 use super::drain;
 use super::model::{observe, quorum};
 use crate::cluster::eviction::GracePeriod;
 use crate::cluster::record::ClusterRecord;
 use crate::cluster::{self, claims};
-pub use crate::compat::host::is_removed;
 use crate::machine::Machine;
 use crate::node::host::Host;
 use crate::node::members::Store;
@@ -26,7 +23,7 @@ use crate::volumes::recover::repair;
 
 /// The subcommands of `wladm node`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+enum Command {
     /// Move a node's volumes and pods to other nodes within their disruption budgets, so that it can be switched off.
     Drain {
         /// The name of the node to drain.
@@ -49,7 +46,7 @@ pub enum Command {
     },
 }
 
-/// `wladm node`, with the flags that [`Command`] cannot gain.
+/// Flags of `wladm node`.
 #[derive(Debug, clap::Args)]
 pub struct NodeArgs {
     #[command(subcommand)]
@@ -74,11 +71,6 @@ impl NodeArgs {
             }
         }
     }
-}
-
-/// Runs `wladm node` with each pod's own grace period.
-pub async fn execute(command: Command) -> Result<()> {
-    NodeArgs { command, grace_period: None }.run().await
 }
 
 async fn drain_node(name: &str, grace: GracePeriod, timeout: Timeout) -> Result<()> {

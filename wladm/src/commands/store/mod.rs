@@ -15,10 +15,13 @@ use crate::progress::{Progress, Timeout};
 
 /// The subcommands of `wladm store`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Command {
-    #[command(flatten)]
-    Maintain(StoreCommand),
+    /// Show each member's role, size, quota and alarms. Fails if any is unhealthy. Needs no quorum.
+    Status,
+    /// Compact the history, defragment each member, and disarm the quota's alarm. No object is lost.
+    Recover(Timeout),
+    /// Replace this host's damaged member with a copy of the other members' data. Pods keep running.
+    Rebuild(Timeout),
     /// Stop this host's store member, API server, controllers and virtual IP, also after a boot. Its data stays.
     Fence {
         /// Do not ask for confirmation.
@@ -29,21 +32,16 @@ pub enum Command {
     Unfence(Timeout),
 }
 
-/// The subcommands of `wladm store` that show and repair members.
-#[derive(Debug, Subcommand)]
-pub enum StoreCommand {
-    /// Show each member's role, size, quota and alarms. Fails if any is unhealthy. Needs no quorum.
-    Status,
-    /// Compact the history, defragment each member, and disarm the quota's alarm. No object is lost.
-    Recover(Timeout),
-    /// Replace this host's damaged member with a copy of the other members' data. Pods keep running.
-    Rebuild(Timeout),
-}
-
 /// Runs `wladm store`.
-pub async fn execute(command: Command) -> Result<()> {
+pub async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Maintain(command) => run(command).await,
+        Command::Status => status::show(&open_unfenced()?).await,
+        Command::Recover(timeout) => quota::recover(&open_unfenced()?, Progress::new(timeout)).await,
+        Command::Rebuild(timeout) => {
+            let host = open_unfenced()?;
+            let _lock = node::lock()?;
+            rebuild::run(host, Progress::new(timeout)).await
+        }
         Command::Fence { yes } => {
             let _lock = node::lock()?;
             fence::fence(&Host::open_store_member()?, yes).await
@@ -55,16 +53,9 @@ pub async fn execute(command: Command) -> Result<()> {
     }
 }
 
-/// Runs `wladm store status`, `recover` or `rebuild`.
-pub async fn run(command: StoreCommand) -> Result<()> {
+/// Loads the state of this host, which must be a store member that is not fenced.
+fn open_unfenced() -> Result<Host> {
     let host = Host::open_store_member()?;
     Fence::ensure_absent()?;
-    match command {
-        StoreCommand::Status => status::show(&host).await,
-        StoreCommand::Recover(timeout) => quota::recover(&host, Progress::new(timeout)).await,
-        StoreCommand::Rebuild(timeout) => {
-            let _lock = node::lock()?;
-            rebuild::run(host, Progress::new(timeout)).await
-        }
-    }
+    Ok(host)
 }

@@ -62,11 +62,11 @@ struct MountedServices<'a> {
 }
 
 /// Moves `node` to the binaries `new`, and returns the message for the user. `host` has credentials for it.
-pub fn upgrade(node: &Node<'_>, host: crate::node::Host, new: &Binaries, options: Options) -> Result<String> {
+pub fn upgrade(node: &Node<'_>, host: Host, new: &Binaries, options: Options) -> Result<String> {
     on_thread(|| {
         // The health endpoints listen on the node's loopback.
         enter(node.init, "net", CloneFlags::CLONE_NEWNET)?;
-        crate::block_on(run(node, host.model(), new, options))
+        crate::block_on(run(node, host, new, options))
     })
 }
 

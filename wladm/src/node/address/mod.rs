@@ -13,7 +13,6 @@ pub(crate) use self::journal::Journal;
 use self::select::InterfaceDown;
 pub(crate) use self::select::readdress;
 use super::host::Host;
-pub use crate::compat::host::problems;
 use crate::node::journal::JournalFile;
 use crate::text::comma_separated;
 

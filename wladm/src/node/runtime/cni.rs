@@ -10,7 +10,6 @@ use process::AtomicFile;
 
 use super::{Containerd, edits, read_config};
 use crate::cluster::generations::Feature;
-pub use crate::compat::host::conf_directory;
 use crate::config::containerd::schema::RUNTIME;
 use crate::config::{BuiltIn, Component};
 use crate::files;

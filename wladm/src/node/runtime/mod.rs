@@ -76,7 +76,7 @@ impl Containerd {
     };
 
     /// The containerd that wladm runs on `host`; `None` on a witness, and if the user runs the runtime.
-    pub(crate) fn on(host: &Host) -> Option<Self> {
+    pub fn on(host: &Host) -> Option<Self> {
         // A node keeps the paths that its images and containers are in.
         let is_earlier_lab = host.supervisor == Supervisor::Lab
             && !host.path(Self::HOST.config).exists()

@@ -24,8 +24,8 @@ pub(crate) const PINNED: &str = "/var/lib/windlass/images/pinned";
 const PIN_LABEL: &str = "io.cri-containerd.pinned=pinned";
 
 /// Imports an archive, or standard input for `-`, and pins its images.
-pub fn load(host: &crate::node::Host, archive: &Path) -> Result<()> {
-    import(&host.model(), archive)?.iter().for_each(|name| println!("Loaded {name}"));
+pub fn load(host: &Host, archive: &Path) -> Result<()> {
+    import(host, archive)?.iter().for_each(|name| println!("Loaded {name}"));
     Ok(())
 }
 
@@ -72,8 +72,7 @@ fn sync_snapshots(host: &Host, containerd: Containerd) -> Result<()> {
 }
 
 /// Prints a line for each name of each image.
-pub async fn list(host: &crate::node::Host) -> Result<()> {
-    let host = &host.model();
+pub async fn list(host: &Host) -> Result<()> {
     let mut client = ImageServiceClient::new(connect(host).await?);
     let (pins, mut rows) = (read_pins(host)?, BTreeSet::new());
     for image in client.list_images(ListImagesRequest::default()).await?.into_inner().images {
@@ -93,8 +92,7 @@ pub async fn list(host: &crate::node::Host) -> Result<()> {
 }
 
 /// Removes each name, and the image with its last name. An ID stands for all names.
-pub async fn remove(host: &crate::node::Host, names: &[String]) -> Result<()> {
-    let host = &host.model();
+pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
     let (containerd, channel) = (own(host)?, connect(host).await?);
     let (mut images, mut runtime) =
         (ImageServiceClient::new(channel.clone()), RuntimeServiceClient::new(channel));
