@@ -112,7 +112,7 @@ impl ControllerManager {
     }
 
     /// The flags of the HTTPS port for health and metrics.
-    pub fn secure_port(&self) -> &client::kubeadm::SecurePortArgs {
+    pub fn secure_port(&self) -> &client::secure_port::SecurePortArgs {
         &self.flags.secure_port
     }
 

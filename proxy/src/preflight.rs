@@ -16,7 +16,6 @@ use crate::services::Draw;
 
 /// The results of [`run`], each as one line of the form `cause: remedy`.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Report {
     /// What keeps the proxy from working.
     pub errors: Vec<String>,

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{ArgAction, Parser, ValueEnum};
-use client::kubeadm::{NO_SECURE_PORT, SecurePortArgs, warn_if};
 use client::kubeconfig::{Kubeconfig, KubeconfigArgs};
 use client::leader::LeaderArgs;
+use client::secure_port::{NO_SECURE_PORT, SecurePortArgs, warn_if};
 use cloud::Provider;
 use cloud::bare_metal::AddressRange;
 use ipnet::IpNet;

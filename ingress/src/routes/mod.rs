@@ -47,7 +47,6 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the controller cannot start.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The HTTP and HTTPS ports are equal.
     #[error("--http-port and --https-port must differ")]

@@ -78,7 +78,6 @@ pub struct Options {
 /// The optional features of the data plane. [`Options`] is exhaustive, so new flags go here.
 #[derive(Args, Clone, Debug, Default)]
 #[group(skip)]
-#[non_exhaustive]
 pub struct Features {
     /// CIDRs of load balancers whose connections start with a PROXY protocol header, version 1 or 2.
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = Networks::parse_one)]

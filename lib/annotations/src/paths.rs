@@ -7,7 +7,6 @@ pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 /// The host and path that only one rule can have.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct HostPath<'a> {
     /// Empty for a rule without a host.
     pub host: &'a str,

@@ -18,7 +18,6 @@ const NO_ENTRY_POINT: &str = "only web, without TLS, and websecure exist; name o
 
 /// An annotation that lacks the effect that it has under Traefik. It quotes no value, so visitors may see it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Note<'a> {
     /// Whether serving without the annotation might let requests through that Traefik withholds.
     pub closes: bool,
@@ -54,7 +53,6 @@ impl fmt::Display for Note<'_> {
 
 /// What the `router.*` annotations of one Ingress ask for.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Router<'a> {
     /// Whether Traefik serves the Ingress over plain HTTP.
     pub serves_http: bool,

@@ -145,5 +145,5 @@ impl Strategy {
     };
 
     /// Like [`Self::PLAIN`], with a generation that counts changes of the spec.
-    pub const COUNTED: Self = Self { has_generation: true, ..Self::PLAIN };
+    pub(crate) const COUNTED: Self = Self { has_generation: true, ..Self::PLAIN };
 }

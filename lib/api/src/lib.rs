@@ -43,7 +43,6 @@ mod app_armor;
 mod cause;
 mod codec;
 mod columns;
-mod compat;
 mod descriptions;
 mod descriptor;
 mod formats;

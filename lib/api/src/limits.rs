@@ -10,7 +10,7 @@ use crate::{Cause, FieldError};
 /// event, a Table or a review adds up to four.
 pub const MAX_DEPTH: usize = 120;
 /// The maximum number of values in an object: scalars, maps and lists.
-pub const MAX_VALUES: usize = 1_000_000;
+const MAX_VALUES: usize = 1_000_000;
 /// The maximum number of non-empty maps and lists in an object. Each takes up to 700 bytes of memory for five of JSON.
 pub const MAX_CONTAINERS: usize = 200_000;
 

@@ -19,7 +19,6 @@ pub const HELD_FOR: &str = "local.windlass.dev/held-for";
 
 /// Why the scheduler and the kubelet make new pods of a volume wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Hold {
     /// The data is moving to another node.
     Move,

@@ -82,7 +82,7 @@ pub fn is_extended_resource(name: &str) -> bool {
 }
 
 /// The name under which objects of a resource are counted, as `count/deployments.apps`.
-pub fn count_name(group: &str, resource: &str) -> String {
+fn count_name(group: &str, resource: &str) -> String {
     if group.is_empty() { format!("count/{resource}") } else { format!("count/{resource}.{group}") }
 }
 

@@ -8,8 +8,6 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-#[allow(deprecated)]
-pub use crate::compat::{is_meant_for, is_reached};
 use crate::quantity::Quantity;
 use crate::selector::Labels;
 

@@ -11,7 +11,6 @@ const AGGREGATED: &str =
 
 /// A resource in one version.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Resource {
     /// Group, version, kind and plural name.
     pub api: ApiResource,
@@ -37,7 +36,6 @@ impl Resource {
 
 /// What the discovery documents say.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Discovery {
     /// Every version of every resource, a group's preferred version first.
     pub resources: Vec<Resource>,

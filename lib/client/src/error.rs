@@ -72,7 +72,7 @@ impl Error {
     }
 
     /// The resource version is ahead of the server's, as after a restore: list again.
-    pub fn is_version_too_large(&self) -> bool {
+    pub(crate) fn is_version_too_large(&self) -> bool {
         self.has_cause("ResourceVersionTooLarge")
     }
 

@@ -22,7 +22,7 @@ use crate::{
 
 /// The largest message: an object at upstream's limit, or a part of a list.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// How long no batch follows one that was rejected. An API server of an earlier release audits each as a forbidden request.
+/// How long no batch follows one that was rejected. A server without batches audits each as a forbidden request.
 const BATCH_PAUSE: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]

@@ -58,13 +58,6 @@ impl HeartbeatSchedule {
     }
 }
 
-/// The delay closest to `interval` that ends on a quarter of a second of the wall clock.
-#[deprecated(since = "0.4.0", note = "its batches grow with the cluster; use `HeartbeatSchedule`")]
-pub fn heartbeat_delay(interval: Duration, now: Timestamp) -> Duration {
-    let longest = interval + MAX_SLOT / 2;
-    longest.saturating_sub(remainder(now.as_duration().unsigned_abs() + longest, MAX_SLOT))
-}
-
 /// Slots differ by powers of two, so nodes that disagree on the rate still meet.
 fn slot_for(writes_per_second: f64) -> Duration {
     let mut slot = MAX_SLOT;
@@ -133,15 +126,5 @@ mod tests {
         let due = Timestamp::UNIX_EPOCH + schedule.renewed("1", Timestamp::UNIX_EPOCH);
         let late = due + Duration::from_secs(3);
         assert_eq!(late + schedule.renewed("2", late), due + INTERVAL);
-    }
-
-    #[test]
-    #[allow(deprecated)]
-    fn the_released_delay_falls_on_the_nearest_slot() {
-        let next = |millis| {
-            let now = Timestamp::from_millisecond(millis).unwrap();
-            (now + heartbeat_delay(INTERVAL, now)).as_millisecond()
-        };
-        assert_eq!([0, 3, 124, 125, 260].map(next), [10_000, 10_000, 10_000, 10_250, 10_250]);
     }
 }

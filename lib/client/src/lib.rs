@@ -18,7 +18,6 @@ pub mod transport;
 mod cache;
 mod cached;
 mod catch_up;
-mod compat;
 mod config;
 mod connection;
 mod continuity;
@@ -48,15 +47,12 @@ mod workqueue;
 
 pub use cache::{Cache, Change, Index, Informer};
 pub use cached::{Cached, Identity, without_managed_fields};
-pub use compat::*;
 pub use config::{Config, Credentials, Protocol};
 pub use connection::Client;
 pub use decode::{decode, decode_with, report_undecodable};
 pub use error::Error;
 pub use events::{EventType, Recorder, reference};
 pub use heartbeat::HeartbeatSchedule;
-#[allow(deprecated)]
-pub use heartbeat::heartbeat_delay;
 pub use interner::Interner;
 pub use raw::{DeleteRequest, Page, Raw, RawEvent, RawKind, View};
 pub use reflector::{Delta, ReflectorEvent, list_and_watch, list_and_watch_paged};

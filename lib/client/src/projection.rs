@@ -11,7 +11,6 @@ pub type RawField<'a> = Option<&'a RawValue>;
 
 /// The identifying metadata of any object, as upstream's `PartialObjectMetadata`. Absent fields are empty or zero.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PartialMetadata {
     /// Namespace and name.
     pub key: Key,
@@ -65,7 +64,7 @@ impl PartialMetadata {
 }
 
 /// Decodes an object's `metadata` as `M` and skips the other fields.
-pub fn parse_metadata<'a, M: Deserialize<'a>>(json: &'a [u8]) -> Option<M> {
+pub(crate) fn parse_metadata<'a, M: Deserialize<'a>>(json: &'a [u8]) -> Option<M> {
     #[derive(Deserialize)]
     struct Object<M> {
         metadata: M,

@@ -23,7 +23,6 @@ const MAX_FRAME_BYTES: usize = 64 << 10;
 
 /// What the server sent on a stream.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Frame {
     /// The stream's ID, as [`Writer::open`] returned it.
     pub stream: u32,

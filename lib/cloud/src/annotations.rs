@@ -35,7 +35,6 @@ const WITHOUT_REQUEST: [&str; 6] = [
 
 /// A Service's annotation for fixed addresses.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct FixedAddresses<'a> {
     /// The annotation's name.
     pub key: &'static str,
@@ -74,7 +73,7 @@ impl<'a> FixedAddresses<'a> {
 }
 
 /// Why two Services cannot have one address, if they cannot. The rules are MetalLB's, within one namespace.
-pub fn sharing_obstacle(service: &Service, other: &Service) -> Option<&'static str> {
+pub(crate) fn sharing_obstacle(service: &Service, other: &Service) -> Option<&'static str> {
     let [own, theirs] = [service, other].map(|service| service.spec.clone().unwrap_or_default());
     let has_same_key = sharing_key(service).is_some() && sharing_key(service) == sharing_key(other);
     // kube-vip needs no key.
@@ -102,7 +101,7 @@ pub fn sharing_obstacle(service: &Service, other: &Service) -> Option<&'static s
 }
 
 /// The value of MetalLB's annotation for Services that may share an address.
-pub fn sharing_key(service: &Service) -> Option<&str> {
+pub(crate) fn sharing_key(service: &Service) -> Option<&str> {
     SHARING_KEYS.into_iter().find_map(|key| get(service, key))
 }
 

@@ -14,7 +14,6 @@ const TYPE: [(&str, &str); 2] =
 
 /// A field of the file, translated to a flag.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Flag {
     /// The field's path, such as `authentication.x509.clientCAFile`.
     pub field: String,
@@ -26,7 +25,6 @@ pub struct Flag {
 
 /// The flags and warnings that a file translates to.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Translation {
     /// The supported fields that are not at their zero value.
     pub flags: Vec<Flag>,

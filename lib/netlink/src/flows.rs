@@ -94,7 +94,7 @@ impl Socket {
     }
 
     /// Deletes a conntrack entry, so that the flow's next packet passes the rules again. Succeeds if it is absent.
-    pub fn delete_flow(&mut self, flow: &Flow) -> io::Result<()> {
+    fn delete_flow(&mut self, flow: &Flow) -> io::Result<()> {
         let header = nfgenmsg(flow.to.ip());
         let message = Message::new(DELETE, 0, &header).nested(ORIGINAL, &flow.original);
         self.delete(&message.optional(ZONE, flow.zone.as_ref()), libc::ENOENT)

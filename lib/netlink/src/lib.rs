@@ -3,7 +3,6 @@
 
 mod addresses;
 pub mod arp;
-mod compat;
 mod flows;
 mod links;
 mod mark_rule;
@@ -23,7 +22,6 @@ use nix::sys::socket::{
 };
 
 pub use addresses::{AddressEntry, LABEL_SUFFIX, Link, LinkState};
-pub use compat::*;
 pub use flows::Flow;
 pub use links::{Neighbour, NeighbourTable, Vxlan};
 pub use mark_rule::MarkRule;

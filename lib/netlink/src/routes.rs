@@ -43,7 +43,6 @@ pub struct Route {
 
 /// How a [`Route`] sends its packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct RouteOptions {
     /// The index of the tunnel device, on whose link the next hop is taken to be.
     pub tunnel: Option<u32>,

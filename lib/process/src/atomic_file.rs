@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 /// A file could not be replaced.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}", path.display())]
-#[non_exhaustive]
 pub struct WriteError {
     /// The file that was to be replaced.
     pub path: PathBuf,

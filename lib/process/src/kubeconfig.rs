@@ -18,7 +18,6 @@ pub type Identity = (Vec<u8>, Vec<u8>);
 
 /// A certificate or key that a kubeconfig names cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The `-data` variant of this field is malformed.
     #[error("{0}-data is not base64")]

@@ -22,7 +22,6 @@ pub mod zpages;
 mod atomic_file;
 mod backoff;
 mod coalesce;
-mod compat;
 mod connections;
 mod date;
 mod drain;

@@ -48,7 +48,6 @@ thread_local! {
 
 /// Why the work on an object has no result.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ObjectFailure {
     /// The work panicked.
     #[error(transparent)]

@@ -25,7 +25,6 @@ static COMPONENT: OnceLock<Component> = OnceLock::new();
 
 /// A z-page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Page {
     /// Versions, uptime and the diagnostic paths.
     Statusz,

@@ -11,7 +11,6 @@ macro_rules! gates {
     ($($release:ident { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
         /// A feature that is on from some release. Variants are named as upstream's gates.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Gate {
             $($($(#[$doc])+ $name,)+)+
         }

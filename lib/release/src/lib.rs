@@ -16,7 +16,6 @@ static SERVED: AtomicUsize = AtomicUsize::new(0);
 
 /// A minor release of Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum Release {
     /// Kubernetes 1.36.
     V1_36,

@@ -6,7 +6,6 @@ use clap::{ArgAction, Args};
 
 /// How the proxy works with the host.
 #[derive(Args, Clone, Debug)]
-#[non_exhaustive]
 pub struct HostArgs {
     /// Keep rules that accept pod traffic in the host's firewall (iptables, as Docker and ufw use it, and firewalld).
     /// Set to false to remove them.

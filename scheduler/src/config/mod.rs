@@ -27,7 +27,6 @@ const FIELDS: &str = "apiVersion kind parallelism leaderElection clientConnectio
 
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the file")]

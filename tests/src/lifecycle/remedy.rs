@@ -2,7 +2,6 @@
 
 /// One thing that a remedy asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Action {
     /// Applies the cluster file.
     Apply,
@@ -16,7 +15,6 @@ pub enum Action {
 
 /// Where a remedy's command runs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Place {
     /// On the host of this name.
     Host(String),

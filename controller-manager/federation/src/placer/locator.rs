@@ -12,7 +12,6 @@ use crate::kinds::Id;
 pub struct Locator(pub(super) Arc<OnceLock<Weak<Placer>>>);
 
 /// Where a template runs.
-#[non_exhaustive]
 pub struct Locations {
     /// The ready members that have a copy, each with the hub's client for it.
     pub members: Vec<(String, Client)>,

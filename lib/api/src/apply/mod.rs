@@ -20,8 +20,6 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::Schema;
-#[allow(deprecated)]
-pub use crate::compat::{misfit, unreadable};
 use compare::{Comparison, difference};
 pub use empty_lists::blank_lists;
 use field_set::FieldSet;
@@ -31,7 +29,7 @@ pub use reset_fields::keeps_metadata;
 pub use scale::{
     scale_owners, scale_owners_across_versions, workload_owners, workload_owners_across_versions,
 };
-pub use validate::{conversion_error, unstructured_error};
+pub use validate::unstructured_error;
 pub use versions::{Converted, Converter};
 use versions::{SingleVersion, Versions, immediately};
 

@@ -52,7 +52,7 @@ pub(super) fn validate_config(schema: &Schema, config: &Value) -> Result<(), Str
 }
 
 /// Upstream's message for an applied object that cannot be converted to its kind.
-pub fn conversion_error(config: &Value, msg: &str) -> String {
+fn conversion_error(config: &Value, msg: &str) -> String {
     format!("failed to convert new object ({}) to proper version: {msg}", describe_object(config))
 }
 

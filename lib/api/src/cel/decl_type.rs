@@ -200,7 +200,7 @@ impl Declared {
     }
 
     /// The maximum number of such values that fit in one request.
-    pub fn cardinality(&self) -> u64 {
+    pub(crate) fn cardinality(&self) -> u64 {
         MAX_REQUEST_BYTES / (self.min_json_bytes + 1)
     }
 }

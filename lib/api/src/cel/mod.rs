@@ -26,8 +26,6 @@ mod tests;
 mod types;
 mod value;
 
-#[allow(deprecated)]
-pub use crate::compat::Thing;
 pub use containers::{List, Map};
 pub use decl_type::Declared;
 pub use environment::Environment;
@@ -46,7 +44,7 @@ use std::sync::Arc;
 use ast::{Kind, Node};
 
 /// The cost limit of one evaluation (upstream's `PerCallLimit`).
-pub const CALL_LIMIT: u64 = 1_000_000;
+const CALL_LIMIT: u64 = 1_000_000;
 /// The cost budget of all rules for one object or policy binding (upstream's `RuntimeCELCostBudget`).
 pub const BUDGET: u64 = 10_000_000;
 

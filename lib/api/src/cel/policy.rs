@@ -9,7 +9,7 @@ use super::value::{Entries, Key};
 use super::{BUDGET, Check, Decision, Environment, Object, Program, Selectors, Type, Value, Variables};
 
 /// The cost budget of all match conditions for one request.
-pub const CONDITIONS_BUDGET: u64 = 2_500_000;
+const CONDITIONS_BUDGET: u64 = 2_500_000;
 /// The maximum summed depth of variables that are being evaluated for each other.
 const MAX_VARIABLE_DEPTH: usize = 1000;
 

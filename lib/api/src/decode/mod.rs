@@ -17,8 +17,6 @@ use thiserror::Error;
 
 use crate::Schema;
 pub use crate::codec::{from_slice, from_value, instantiate, to_vec};
-#[allow(deprecated)]
-pub use crate::compat::time_fault;
 use crate::limits::Size;
 use crate::schema::{Shape, StructRef, Type};
 pub use blanks::Blanks;

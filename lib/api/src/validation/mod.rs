@@ -68,8 +68,6 @@ pub use formats::{
 pub use pem::ca_bundle_error;
 pub use services::families as service_families;
 
-#[allow(deprecated)]
-pub use crate::compat::name_fault;
 use crate::{FieldError, Release, Resource, formats};
 
 /// client-go's error for a name that cannot be part of a request path; `None` if it can.

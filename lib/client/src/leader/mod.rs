@@ -26,7 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a daemon must exit with a failure.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LeaderError {
     /// Another process leads, or soon may.
     #[error("lost the lease {lease}: {reason}")]

@@ -22,7 +22,6 @@ const ALWAYS_ALLOWED_PATHS: [&str; 3] = ["/healthz", "/readyz", "/livez"];
 
 /// Why the secure port cannot be served.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SecurePortError {
     /// `--secure-port` came without a certificate or a key.
     #[error("--secure-port needs --tls-cert-file and --tls-private-key-file")]

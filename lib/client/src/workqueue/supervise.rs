@@ -35,7 +35,6 @@ static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
 
 /// What went wrong with a reconcile, other than an error. Its key then backs off, whatever events arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReconcileFailure {
     /// The reconcile panicked; the log has the message.
     #[error("reconciling this object failed with an internal error; retrying with back-off")]

@@ -16,7 +16,6 @@ macro_rules! features {
     ($($(#[$doc:meta])+ $name:ident,)+) => {
         /// A feature that can be turned on and off in every release, unlike a [`Gate`]. Variants are named as upstream's gates.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Feature {
             $($(#[$doc])+ $name,)+
         }

@@ -68,7 +68,6 @@ pub struct Options {
 
 /// A request got no usable response.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// DNS, TCP, TLS or HTTP failed before the response's head; the sources say which.
     #[error(transparent)]

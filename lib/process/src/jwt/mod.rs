@@ -14,7 +14,6 @@ pub use keys::{SigningKey, VerifyingKey};
 
 /// Why a token or a key cannot be used.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum JwtError {
     /// Not three parts of base64, the first two JSON objects.
     #[error("malformed token")]
@@ -33,7 +32,6 @@ pub enum JwtError {
 /// A signature algorithm of RFC 7518 or RFC 8037, by its name there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-#[non_exhaustive]
 pub enum Algorithm {
     HS256,
     HS384,

@@ -34,7 +34,6 @@ pub struct Check {
 
 /// The selectors of an authorization check, as text; empty for all objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Selectors {
     /// The argument of `fieldSelector()`.
     pub fields: String,
