@@ -1,6 +1,5 @@
 //! Network interfaces and their addresses.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
@@ -27,17 +26,14 @@ pub struct Link {
     pub name: String,
     /// The MAC address; empty if there is none.
     pub hardware: Vec<u8>,
-}
-
-/// The mutable state of an interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkState {
     /// The MTU in bytes.
     pub mtu: u32,
     /// Whether it is administratively up.
     pub up: bool,
     /// Whether a packet goes to its route's next hop. WireGuard and other tunnels go by its destination.
     pub has_neighbours: bool,
+    /// Whether it has a carrier, and is not the loopback interface.
+    pub has_carrier: bool,
 }
 
 /// An address on an interface.
@@ -98,45 +94,24 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned()
 }
 
-fn link(ifinfomsg: [u8; 16], fields: &[u8]) -> Option<(Link, LinkState)> {
+fn link(ifinfomsg: [u8; 16], fields: &[u8]) -> Option<Link> {
     let [_family_and_type, index, flags, _change] = ifinfomsg.as_chunks().0 else { return None };
     let flags = i32::from_ne_bytes(*flags);
-    let link = Link {
+    Some(Link {
         index: u32::from_ne_bytes(*index),
         name: text(attribute(fields, libc::IFLA_IFNAME)?),
         hardware: attribute(fields, libc::IFLA_ADDRESS).unwrap_or_default().to_vec(),
-    };
-    let state = LinkState {
         mtu: u32::from_ne_bytes(fixed(fields, libc::IFLA_MTU)?),
         up: flags & libc::IFF_UP != 0,
         has_neighbours: flags & (libc::IFF_NOARP | libc::IFF_POINTOPOINT) == 0,
-    };
-    Some((link, state))
+        has_carrier: flags & (libc::IFF_LOWER_UP | libc::IFF_LOOPBACK) == libc::IFF_LOWER_UP,
+    })
 }
 
 impl Socket {
-    fn dump_links(&mut self) -> io::Result<impl Iterator<Item = (Link, LinkState)> + use<>> {
-        Ok(self.dump(libc::RTM_GETLINK, libc::AF_UNSPEC, link)?.into_iter())
-    }
-
     /// All interfaces of the namespace.
     pub fn links(&mut self) -> io::Result<Vec<Link>> {
-        Ok(self.dump_links()?.map(|(link, _)| link).collect())
-    }
-
-    /// All interfaces, each with whether it is up, has a carrier, and finds its neighbours by ARP and NDP.
-    pub fn links_with_connection(&mut self) -> io::Result<Vec<(Link, bool)>> {
-        self.dump(libc::RTM_GETLINK, libc::AF_UNSPEC, |ifinfomsg: [u8; 16], fields: &[u8]| {
-            let (link, state) = link(ifinfomsg, fields)?;
-            let flags = i32::from_ne_bytes(ifinfomsg.as_chunks().0[2]);
-            let has_carrier = flags & (libc::IFF_LOWER_UP | libc::IFF_LOOPBACK) == libc::IFF_LOWER_UP;
-            Some((link, state.up && state.has_neighbours && has_carrier))
-        })
-    }
-
-    /// The state of each interface, by index.
-    pub fn link_states(&mut self) -> io::Result<BTreeMap<u32, LinkState>> {
-        Ok(self.dump_links()?.map(|(link, state)| (link.index, state)).collect())
+        self.dump(libc::RTM_GETLINK, libc::AF_UNSPEC, link)
     }
 
     /// All addresses of the namespace.

@@ -21,7 +21,7 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, socket,
 };
 
-pub use addresses::{AddressEntry, LABEL_SUFFIX, Link, LinkState};
+pub use addresses::{AddressEntry, LABEL_SUFFIX, Link};
 pub use flows::Flow;
 pub use links::{Neighbour, NeighbourTable, Vxlan};
 pub use mark_rule::MarkRule;

@@ -196,18 +196,8 @@ impl Socket {
         Ok(routes.filter_map(Entry::direct).collect())
     }
 
-    /// All routes that the proxy owns.
-    pub fn routes(&mut self) -> io::Result<Vec<Route>> {
-        Ok(self.routes_with_tunnels()?.into_iter().map(|(route, _)| route).collect())
-    }
-
-    /// All routes that the proxy owns, each with the index of its tunnel device if it has one.
-    pub fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
-        Ok(self.routes_with_options()?.into_iter().map(|(route, options)| (route, options.tunnel)).collect())
-    }
-
     /// All routes that the proxy owns, each with its options.
-    pub fn routes_with_options(&mut self) -> io::Result<Vec<(Route, RouteOptions)>> {
+    pub fn routes(&mut self) -> io::Result<Vec<(Route, RouteOptions)>> {
         let is_listed = |route: &Entry| {
             route.header.protocol == PROXY_PROTOCOL && route.number(libc::RTA_PRIORITY) != Some(DEVICE_METRIC)
         };
@@ -225,7 +215,7 @@ impl Socket {
     }
 
     /// Adds a route, or replaces the proxy's route to the same range.
-    pub fn add_route_with(&mut self, route: &Route, options: RouteOptions) -> io::Result<()> {
+    pub fn add_route(&mut self, route: &Route, options: RouteOptions) -> io::Result<()> {
         let metrics = |mtu: u32| encode(RTAX_MTU, &mtu.to_ne_bytes());
         let message = route.message(RTM_NEWROUTE, options.tunnel);
         self.request(&message.optional(libc::RTA_METRICS, options.mtu.map(metrics))).map(drop)
@@ -258,11 +248,6 @@ impl Socket {
         let everywhere = IpNet::new_assert(gateway, 0);
         let message = header.message(RTM_NEWROUTE, everywhere).attribute(libc::RTA_OIF, &link.to_ne_bytes());
         self.request(&message.attribute(libc::RTA_GATEWAY, &octets(gateway))).map(drop)
-    }
-
-    /// Adds a route, as `onlink` through the device `tunnel` if that is given.
-    pub fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
-        self.add_route_with(route, RouteOptions { tunnel, mtu: None })
     }
 
     /// Routes a range to a device without a next hop. The route ends with the device, and [`Self::routes`] omits it.

@@ -26,8 +26,10 @@ impl Interfaces {
         let addresses = socket.addresses()?;
         let mut links = BTreeMap::new();
         let mut connected = BTreeSet::new();
-        for (link, is_connected) in socket.links_with_connection()? {
-            connected.extend(is_connected.then_some(link.index));
+        for link in socket.links()? {
+            if link.up && link.has_carrier && link.has_neighbours {
+                connected.insert(link.index);
+            }
             links.insert(link.index, link);
         }
 

@@ -12,19 +12,18 @@ use crate::netlink::{Route, RouteOptions, Socket, Target};
 /// Applies tunnels and routes. One that fails does not keep the others from being applied.
 pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> {
     let with_options = |(route, tunnel): (Route, Option<u32>)| {
-        let mut options = RouteOptions::default();
-        options.tunnel = tunnel;
-        options.mtu = topology.direct_mtu.filter(|_| tunnel.is_none() && route.target != Target::Nowhere);
-        (route, options)
+        let is_direct = tunnel.is_none() && route.target != Target::Nowhere;
+        let mtu = if is_direct { topology.direct_mtu } else { None };
+        (route, RouteOptions { tunnel, mtu })
     };
     let mut desired: BTreeSet<_> = topology.routes.iter().map(|route| with_options((*route, None))).collect();
     let mut outcome = Ok(());
     let devices = vxlan::apply(socket, topology, &mut outcome)
         .map(|tunnelled| desired.extend(tunnelled.into_iter().map(with_options)));
     outcome = devices.and(outcome);
-    let present: BTreeSet<_> = socket.routes_with_options()?.into_iter().collect();
+    let present: BTreeSet<_> = socket.routes()?.into_iter().collect();
     for (route, options) in desired.difference(&present) {
-        match socket.add_route_with(route, *options) {
+        match socket.add_route(route, *options) {
             Ok(()) => {
                 info!(to = %route.to, target = ?route.target, tunnel = options.tunnel, mtu = options.mtu, "added a route")
             }

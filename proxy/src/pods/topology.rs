@@ -46,8 +46,10 @@ pub(crate) struct Underlay {
 
 impl Underlay {
     pub(crate) fn read(socket: &mut Socket) -> io::Result<Self> {
-        let (mut ranges, links, mut addresses) =
-            (socket.on_link_ranges()?, socket.link_states()?, socket.addresses()?);
+        let mut ranges = socket.on_link_ranges()?;
+        let links: BTreeMap<_, _> = socket.links()?.into_iter().map(|link| (link.index, link)).collect();
+        let mut addresses = socket.addresses()?;
+
         // Each address is paired with each range of its link, which would be quadratic in load-balancer addresses.
         addresses.retain(|entry| !entry.is_proxy_owned());
         // An interface that is down has no routes, yet its peers have not moved.

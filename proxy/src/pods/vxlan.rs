@@ -86,7 +86,7 @@ fn fallback_record(link: u32, remote: IpAddr) -> Neighbour {
 /// Creates or repairs the device, and returns its index.
 fn set_device(socket: &mut Socket, local: IpAddr, mtu: u32, present: Option<&Link>) -> io::Result<u32> {
     if let Some(link) = present {
-        if socket.link_states()?.get(&link.index).is_none_or(|state| state.mtu != mtu || !state.up) {
+        if link.mtu != mtu || !link.up {
             socket.set_link_up(link.index, mtu)?;
         }
         return Ok(link.index);

@@ -49,7 +49,7 @@ pub(crate) fn apply(socket: &mut Socket, topology: &Topology, key_file: &Path) -
     let mut control = Control::open()?;
     // wireguard-go sets an MTU of its own before it responds.
     let device = control.get()?;
-    if socket.link_states()?.get(&link).is_none_or(|state| state.mtu != topology.pod_mtu || !state.up) {
+    if !socket.links()?.iter().any(|found| found.index == link && found.mtu == topology.pod_mtu && found.up) {
         socket.set_link_up(link, topology.pod_mtu)?;
     }
     let routed = vxlan::set_addresses(socket, link, &topology.own_ranges).and(set_routes(socket, link, mesh));
