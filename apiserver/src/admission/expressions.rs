@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::Resource;
 use api::cel::policy::{Authorize, Compiler, Expression, Purpose, Scope};
-use api::cel::{self, Check, Decision, Opaque, Selectors, Subject};
+use api::cel::{self, Check, Decision, Opaque, Subject};
 use futures_util::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ impl Activation {
         attributes: &Attributes<'_>,
         authorize: Authorize<'a>,
     ) -> Scope<'a> {
-        let mut scope = Scope::with_selectors(self.values(params), variables, authorize);
+        let mut scope = Scope::new(self.values(params), variables, authorize);
         let request = Check {
             group: attributes.resource.group.clone(),
             resource: attributes.resource.plural.clone(),
@@ -139,11 +139,11 @@ fn visible_namespace(namespace: &Value) -> Value {
 }
 
 /// Decides the CEL `authorizer` checks in a request of `user`.
-pub(super) fn authorizer(context: &Context, user: &User) -> impl Fn(&Check, &Selectors) -> Decision {
-    move |check, selectors| authorize(context, user, check, selectors)
+pub(super) fn authorizer(context: &Context, user: &User) -> impl Fn(&Check) -> Decision {
+    move |check| authorize(context, user, check)
 }
 
-fn authorize(context: &Context, user: &User, check: &Check, selectors: &Selectors) -> Decision {
+fn authorize(context: &Context, user: &User, check: &Check) -> Decision {
     let user = match &check.subject.service_account {
         None => user.clone(),
         Some((namespace, name)) => User {
@@ -161,8 +161,8 @@ fn authorize(context: &Context, user: &User, check: &Check, selectors: &Selector
         subresource: check.subresource.clone(),
         namespace: check.namespace.clone(),
         name: check.name.clone(),
-        fields: selectors.fields.clone(),
-        labels: selectors.labels.clone(),
+        fields: check.field_selector.clone(),
+        labels: check.label_selector.clone(),
         ..Access::default()
     };
     // CEL evaluation is synchronous. Only an authorization webhook blocks, and it is awaited off the serving threads.

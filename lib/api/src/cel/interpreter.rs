@@ -8,7 +8,7 @@ use cel::common::ast::operators;
 use super::ast::{Comprehension, Item, Kind, Node, Selection};
 use super::containers::{List, Map};
 use super::cost::{self, Bounds};
-use super::library::{Check, Decision, Opaque, Selectors, split_check};
+use super::library::{Check, Decision, Opaque};
 use super::meter::{LimitExceeded, MAX_VALUE_DEPTH, Meter};
 use super::value::{Entries, Key, Value};
 
@@ -20,11 +20,6 @@ pub trait Variables<'a> {
     /// Decides an authorization check. The default denies.
     fn authorize(&self, _check: &Check) -> Decision {
         Decision::default()
-    }
-
-    /// Decides a check of the objects that the selectors match. By default it requires access to all objects.
-    fn authorize_selected(&self, check: &Check, _selectors: &Selectors) -> Decision {
-        self.authorize(check)
     }
 }
 
@@ -239,9 +234,9 @@ impl<'r, 'a> Interpreter<'r, 'a> {
         }
         if let ("check", [receiver, Value::String(verb)]) = (*name, values.as_slice()) {
             self.charge(cost::CHECK)?;
-            let Some((check, selectors)) = split_check(receiver) else { return no_overload() };
-            let decision =
-                self.variables.authorize_selected(&Check { verb: verb.to_string(), ..check }, &selectors);
+            let Value::Thing(opaque) = receiver else { return no_overload() };
+            let Opaque::Check(check) = &**opaque else { return no_overload() };
+            let decision = self.variables.authorize(&Check { verb: verb.to_string(), ..check.clone() });
             return Ok(Value::opaque(Opaque::Decision(decision)));
         }
         let is_fitting = |of: &&&super::functions::Overload| of.arguments.len() == values.len();

@@ -33,7 +33,7 @@ pub(crate) use escape::RESERVED as RESERVED_WORDS;
 pub use interpreter::{RunError, Variables};
 pub use library::pattern::validate as validate_pattern;
 pub(crate) use library::pattern::{Pattern, cached as cached_pattern, cost as pattern_cost};
-pub use library::{Check, Decision, Opaque, Selectors, Subject};
+pub use library::{Check, Decision, Opaque, Subject};
 pub(crate) use library::{is_timestamp, is_uri};
 pub use types::{Object, Type};
 pub use value::{Key, Value};

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use super::containers::Map;
 use super::value::{Entries, Key};
-use super::{BUDGET, Check, Decision, Environment, Object, Program, Selectors, Type, Value, Variables};
+use super::{BUDGET, Check, Decision, Environment, Object, Program, Type, Value, Variables};
 
 /// The cost budget of all match conditions for one request.
 const CONDITIONS_BUDGET: u64 = 2_500_000;
@@ -227,8 +227,8 @@ impl Compiler {
 #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
 pub struct OutOfBudget;
 
-/// Decides an authorization check with its selectors.
-pub type Authorize<'a> = &'a dyn Fn(&Check, &Selectors) -> Decision;
+/// Decides an authorization check.
+pub type Authorize<'a> = &'a dyn Fn(&Check) -> Decision;
 
 /// The activation for a policy's expressions. Each variable is evaluated lazily, at most once.
 pub struct Scope<'a> {
@@ -237,9 +237,7 @@ pub struct Scope<'a> {
     /// The policy's variables by name.
     pub variables: &'a [(String, Expression)],
     /// Decides the checks of `authorizer`.
-    pub authorize: &'a dyn Fn(&Check) -> Decision,
-    /// Takes the place of `authorize`.
-    authorize_selected: Option<Authorize<'a>>,
+    authorize: Authorize<'a>,
     cache: RefCell<BTreeMap<&'a str, Result<Value<'a>, String>>>,
     by_name: OnceCell<BTreeMap<&'a str, &'a Expression>>,
     /// The value of `variables` itself.
@@ -256,30 +254,10 @@ impl<'a> Scope<'a> {
     pub fn new(
         values: BTreeMap<&'static str, Value<'a>>,
         variables: &'a [(String, Expression)],
-        authorize: &'a dyn Fn(&Check) -> Decision,
-    ) -> Self {
-        let (cache, by_name, names, cost, depth) = Default::default();
-        Self {
-            values,
-            variables,
-            authorize,
-            authorize_selected: None,
-            cache,
-            by_name,
-            names,
-            cost,
-            budget: Cell::new(BUDGET),
-            depth,
-        }
-    }
-
-    /// Like [`Self::new`], for an authorizer that considers selectors.
-    pub fn with_selectors(
-        values: BTreeMap<&'static str, Value<'a>>,
-        variables: &'a [(String, Expression)],
         authorize: Authorize<'a>,
     ) -> Self {
-        Self { authorize_selected: Some(authorize), ..Self::new(values, variables, &|_| Decision::default()) }
+        let (cache, by_name, names, cost, depth) = Default::default();
+        Self { values, variables, authorize, cache, by_name, names, cost, budget: Cell::new(BUDGET), depth }
     }
 
     /// Evaluates an expression and subtracts its cost from `budget`. The inner error is a compilation or runtime error.
@@ -365,12 +343,7 @@ impl<'a> Variables<'a> for Scope<'a> {
     }
 
     fn authorize(&self, check: &Check) -> Decision {
-        self.authorize_selected(check, &Selectors::default())
-    }
-
-    fn authorize_selected(&self, check: &Check, selectors: &Selectors) -> Decision {
-        self.authorize_selected
-            .map_or_else(|| (self.authorize)(check), |authorize| authorize(check, selectors))
+        (self.authorize)(check)
     }
 }
 

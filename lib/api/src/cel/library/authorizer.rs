@@ -30,15 +30,10 @@ pub struct Check {
     pub name: String,
     /// The verb, as `get`.
     pub verb: String,
-}
-
-/// The selectors of an authorization check, as text; empty for all objects.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selectors {
-    /// The argument of `fieldSelector()`.
-    pub fields: String,
-    /// The argument of `labelSelector()`.
-    pub labels: String,
+    /// The argument of `fieldSelector()`; empty for all objects.
+    pub field_selector: String,
+    /// The argument of `labelSelector()`; empty for all objects.
+    pub label_selector: String,
 }
 
 /// The result of an authorization check.
@@ -59,25 +54,6 @@ impl Check {
             () if self.resource.is_empty() => "kubernetes.authorization.GroupCheck",
             () => "kubernetes.authorization.ResourceCheck",
         }
-    }
-}
-
-/// Splits a CEL value into a check and its selectors. [`Check`] and [`Opaque`] are exhaustive public types without room
-/// for selectors, so a check that has some is the list `[check, fields, labels]` at run time.
-pub(in crate::cel) fn split_check(value: &Value<'_>) -> Option<(Check, Selectors)> {
-    match value {
-        Value::Thing(opaque) => match &**opaque {
-            Opaque::Check(check) => Some((check.clone(), Selectors::default())),
-            _ => None,
-        },
-        Value::List(parts) => match (parts.get(0)?, parts.get(1)?, parts.get(2)?) {
-            (check @ Value::Thing(_), Value::String(fields), Value::String(labels)) => Some((
-                split_check(&check)?.0,
-                Selectors { fields: fields.to_string(), labels: labels.to_string() },
-            )),
-            _ => None,
-        },
-        _ => None,
     }
 }
 
@@ -106,11 +82,11 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
         }
         _ => no_overload(),
     }),
-    ("subresource", |args| update(args, |check, _, text| check.subresource = text)),
-    ("namespace", |args| update(args, |check, _, text| check.namespace = text)),
-    ("name", |args| update(args, |check, _, text| check.name = text)),
-    ("fieldSelector", |args| update(args, |_, selectors, text| selectors.fields = text)),
-    ("labelSelector", |args| update(args, |_, selectors, text| selectors.labels = text)),
+    ("subresource", |args| update(args, |check, text| check.subresource = text)),
+    ("namespace", |args| update(args, |check, text| check.namespace = text)),
+    ("name", |args| update(args, |check, text| check.name = text)),
+    ("fieldSelector", |args| update(args, |check, text| check.field_selector = text)),
+    ("labelSelector", |args| update(args, |check, text| check.label_selector = text)),
     ("allowed", |args| map_decision(args, |decision| Value::Bool(decision.allowed))),
     ("reason", |args| map_decision(args, |decision| Value::text(decision.reason.clone()))),
     ("errored", |args| map_decision(args, |decision| Value::Bool(decision.error.is_some()))),
@@ -128,15 +104,12 @@ fn start_check<'a>(args: &[Value<'a>], set: fn(&mut Check, String), if_empty: &s
     Ok(Value::opaque(Opaque::Check(check)))
 }
 
-fn update<'a>(args: &[Value<'a>], set: fn(&mut Check, &mut Selectors, String)) -> EvalResult<'a> {
-    let [receiver, Value::String(text)] = args else { return no_overload() };
-    let Some((mut check, mut selectors)) = split_check(receiver) else { return no_overload() };
-    set(&mut check, &mut selectors, text.to_string());
-    let check = Value::opaque(Opaque::Check(check));
-    if selectors == Selectors::default() {
-        return Ok(check);
-    }
-    Ok(Value::list(vec![check, Value::text(selectors.fields), Value::text(selectors.labels)]))
+fn update<'a>(args: &[Value<'a>], set: fn(&mut Check, String)) -> EvalResult<'a> {
+    let [Value::Thing(opaque), Value::String(text)] = args else { return no_overload() };
+    let Opaque::Check(check) = &**opaque else { return no_overload() };
+    let mut check = check.clone();
+    set(&mut check, text.to_string());
+    Ok(Value::opaque(Opaque::Check(check)))
 }
 
 fn map_decision<'a>(args: &[Value<'a>], part: fn(&Decision) -> Value<'a>) -> EvalResult<'a> {

@@ -19,8 +19,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-pub(super) use authorizer::split_check;
-pub use authorizer::{Check, Decision, Selectors, Subject};
+pub use authorizer::{Check, Decision, Subject};
 
 use super::value::Value;
 use crate::quantity::Quantity;
@@ -76,8 +75,29 @@ impl Opaque {
             Self::Semver(version) => version.text_bytes(),
             Self::Url(url) => url.text_bytes(),
             Self::Authorizer(subject) => account(subject),
-            Self::Check(Check { subject, path, group, resource, subresource, namespace, name, verb }) => {
-                let parts = [path, group, resource, subresource, namespace, name, verb];
+            Self::Check(Check {
+                subject,
+                path,
+                group,
+                resource,
+                subresource,
+                namespace,
+                name,
+                verb,
+                field_selector,
+                label_selector,
+            }) => {
+                let parts = [
+                    path,
+                    group,
+                    resource,
+                    subresource,
+                    namespace,
+                    name,
+                    verb,
+                    field_selector,
+                    label_selector,
+                ];
                 account(subject) + parts.iter().map(|part| part.len()).sum::<usize>()
             }
             _ => 0,
