@@ -314,18 +314,6 @@ fn patch_and_decode(
 mod tests {
     use super::*;
 
-    struct SingleVersion;
-
-    impl Converter for SingleVersion {
-        fn schema(&self, _: &str) -> Option<&api::Schema> {
-            None
-        }
-
-        fn convert<'a>(&'a self, _: Value, _: &'a str) -> apply::Converted<'a> {
-            unreachable!("there is no other version")
-        }
-    }
-
     #[tokio::test]
     async fn an_apply_past_a_limit_is_a_bad_request() {
         let pods = api::resource::find("", "v1", "pods").unwrap();
@@ -333,7 +321,7 @@ mod tests {
         let gates = vec![serde_json::json!({}); 110_000];
         let config = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"readinessGates": gates}});
         let error =
-            server_side_apply(&request, Expected::resource(pods), &config, None, None, &SingleVersion)
+            server_side_apply(&request, Expected::resource(pods), &config, None, None, &apply::SingleVersion)
                 .await
                 .map(drop)
                 .unwrap_err();

@@ -35,7 +35,7 @@ pub(super) fn owned_view(
     versions: &dyn Converter,
 ) -> Value {
     let mut scale = view(resource, paths, object);
-    scale["metadata"]["managedFields"] = apply::scale_owners_across_versions(object, &paths.spec, versions);
+    scale["metadata"]["managedFields"] = apply::scale_owners(object, &paths.spec, versions);
     scale
 }
 
@@ -139,13 +139,8 @@ pub(super) fn put(
         object["metadata"]["uid"] = uid.into();
     }
     set(&mut object, &paths.spec, replicas.into());
-    let owners = apply::workload_owners_across_versions(
-        &object,
-        scale,
-        &request.resource.api_version(),
-        &paths.spec,
-        versions,
-    );
+    let owners =
+        apply::workload_owners(&object, scale, &request.resource.api_version(), &paths.spec, versions);
     let (metadata, version) = (meta::of(&mut object), meta::text(scale, "resourceVersion"));
     if !version.is_empty() {
         metadata.insert("resourceVersion".to_owned(), version.into());

@@ -26,12 +26,10 @@ use field_set::FieldSet;
 pub use managed_fields::managed_fields_error;
 use managed_fields::{Entry, Operation};
 pub use reset_fields::keeps_metadata;
-pub use scale::{
-    scale_owners, scale_owners_across_versions, workload_owners, workload_owners_across_versions,
-};
+pub use scale::{scale_owners, workload_owners};
 pub use validate::unstructured_error;
-pub use versions::{Converted, Converter};
-use versions::{SingleVersion, Versions, immediately};
+pub use versions::{Converted, Converter, SingleVersion};
+use versions::{Versions, immediately};
 
 /// The maximum number of conflicts in one error.
 const MAX_CONFLICTS: usize = 1000;

@@ -8,18 +8,13 @@ use serde_json::Value;
 
 use super::field_set::FieldSet;
 use super::managed_fields::{self, Entry};
-use super::versions::{Converter, SingleVersion};
+use super::versions::Converter;
 
 const VERSION: &str = "autoscaling/v1";
 const REPLICAS: &str = "/spec/replicas";
 
 /// The managedFields of a workload's Scale. `replicas` is the JSON pointer to the workload's replicas.
-pub fn scale_owners(workload: &Value, replicas: &str) -> Value {
-    scale_owners_across_versions(workload, replicas, &SingleVersion)
-}
-
-/// Like [`scale_owners`], for a kind whose versions may keep the replicas in different fields.
-pub fn scale_owners_across_versions(workload: &Value, replicas: &str, converter: &dyn Converter) -> Value {
+pub fn scale_owners(workload: &Value, replicas: &str, converter: &dyn Converter) -> Value {
     let mut entries = managed_fields::parse(&workload["metadata"]["managedFields"]);
     entries.retain(|entry| !replicas_of(entry, replicas, converter).intersection(&entry.fields).is_empty());
     for entry in &mut entries {
@@ -30,12 +25,7 @@ pub fn scale_owners_across_versions(workload: &Value, replicas: &str, converter:
 }
 
 /// The managedFields of a workload in `api_version` after a write to its Scale.
-pub fn workload_owners(workload: &Value, scale: &Value, api_version: &str, replicas: &str) -> Value {
-    workload_owners_across_versions(workload, scale, api_version, replicas, &SingleVersion)
-}
-
-/// Like [`workload_owners`], for a kind whose versions may keep the replicas in different fields.
-pub fn workload_owners_across_versions(
+pub fn workload_owners(
     workload: &Value,
     scale: &Value,
     api_version: &str,
@@ -78,6 +68,7 @@ fn replicas_of(entry: &Entry, default: &str, converter: &dyn Converter) -> Field
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::apply::SingleVersion;
     use serde_json::json;
 
     #[test]
@@ -89,13 +80,14 @@ mod tests {
         let workload = json!({"metadata": {"managedFields": [
             entry("a", "apps/v1", json!({"f:paused": {}, "f:replicas": {}})),
             entry("b", "apps/v1", json!({"f:paused": {}}))]}});
-        let scale = json!({"metadata": {"managedFields": scale_owners(&workload, "/spec/replicas")}});
+        let scale =
+            json!({"metadata": {"managedFields": scale_owners(&workload, "/spec/replicas", &SingleVersion)}});
         assert_eq!(
             scale["metadata"]["managedFields"],
             json!([entry("a", VERSION, json!({"f:replicas": {}}))])
         );
         assert_eq!(
-            workload_owners(&workload, &scale, "apps/v1", "/spec/replicas"),
+            workload_owners(&workload, &scale, "apps/v1", "/spec/replicas", &SingleVersion),
             json!([
                 entry("a", "apps/v1", json!({"f:paused": {}})),
                 entry("a", "apps/v1", json!({"f:replicas": {}})),

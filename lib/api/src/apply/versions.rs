@@ -27,7 +27,7 @@ pub trait Converter: Sync {
 }
 
 /// The converter of a kind that has one version.
-pub(super) struct SingleVersion;
+pub struct SingleVersion;
 
 impl Converter for SingleVersion {
     fn schema(&self, _: &str) -> Option<&Schema> {
@@ -105,9 +105,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::apply::{
-        ApplyError, apply_across_versions, scale_owners_across_versions, track_update_across_versions,
-    };
+    use crate::apply::{ApplyError, apply_across_versions, scale_owners, track_update_across_versions};
     use crate::json::JsonExt;
     use crate::schema::ScalePaths;
 
@@ -212,6 +210,6 @@ mod tests {
     fn a_scale_has_the_owners_of_the_replicas_in_every_version() {
         let kind = Renaming::new();
         let workload = kind.write(None, "m a1=1").unwrap();
-        assert_eq!(scale_owners_across_versions(&workload, "/spec/a2", &kind)[0]["manager"], "m");
+        assert_eq!(scale_owners(&workload, "/spec/a2", &kind)[0]["manager"], "m");
     }
 }

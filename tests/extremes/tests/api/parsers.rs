@@ -82,8 +82,8 @@ fn server_side_apply_is_linear() {
         };
         assert_linear("many managers", SIZE, managed, |(old, new)| {
             apply::track_update(&schema, Some(old), &mut new.clone(), &manager("m"));
-            let scale = json!({"metadata": {"managedFields": apply::scale_owners(old, "/spec/replicas")}});
-            apply::workload_owners(old, &scale, "v1", "/spec/replicas");
+            let scale = json!({"metadata": {"managedFields": apply::scale_owners(old, "/spec/replicas", &apply::SingleVersion)}});
+            apply::workload_owners(old, &scale, "v1", "/spec/replicas", &apply::SingleVersion);
         });
     }
 }
