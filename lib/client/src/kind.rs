@@ -1,21 +1,26 @@
 //! Declares a typed kind that `k8s-openapi` lacks.
 
-/// Declares a crate-private struct that implements [`Object`](crate::Object). Every field may be missing from its JSON.
-/// The calling crate must depend on `k8s-openapi` and `serde`.
+/// Declares a struct that implements [`Object`](crate::Object), crate-private unless it is documented and `pub`. Every
+/// field may be missing from its JSON. The calling crate must depend on `k8s-openapi` and `serde`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! kind {
+    ($name:ident, $($rest:tt)*) => {
+        $crate::kind!(pub(crate) $name, $($rest)*);
+    };
     (
-        $name:ident, $group:literal / $version:literal, $kind:literal, $plural:literal, $scope:ident,
+        $(#[$doc:meta])* $visibility:vis $name:ident, $group:literal / $version:literal, $kind:literal, $plural:literal, $scope:ident,
         { $($field:ident: $of:ty),* }
     ) => {
+        $(#[$doc])*
+        #[allow(missing_docs, reason = "the fields are those of the API")]
         #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
         #[serde(default, tag = "kind", rename = $kind)]
-        pub(crate) struct $name {
+        $visibility struct $name {
             #[serde(rename = "apiVersion")]
-            pub(crate) api_version: String,
-            pub(crate) metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
-            $(pub(crate) $field: $of,)*
+            $visibility api_version: String,
+            $visibility metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
+            $($visibility $field: $of,)*
         }
 
         impl Default for $name {

@@ -90,7 +90,8 @@ impl<'a> NodeDevices<'a> {
                     let added = rules
                         .iter()
                         .copied()
-                        .filter_map(|rule| rule.taint_of(driver, pool_name, &device.name));
+                        .filter(|rule| rule.selects(driver, pool_name, &device.name))
+                        .map(|rule| &rule.spec.taint);
                     supply.taints.push(device.taints.iter().flatten().chain(added).collect());
                     supply.offers.push(AvailableDevice { slice, index, device });
                     supply

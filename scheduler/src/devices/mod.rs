@@ -28,7 +28,7 @@ use parking_lot::RwLock;
 pub(crate) use self::inventory::{ClaimVersion, Inventory};
 pub(crate) use self::request::PendingClaim;
 pub(crate) use self::search::{Failure, Solution, StepCounter, allocate};
-pub(crate) use self::taints::DeviceTaintRule;
+pub(crate) use self::taints::forbids;
 use crate::node::NodeInfo;
 
 /// Keeps an allocated claim until the claim controller has taken its devices back.

@@ -3,71 +3,19 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use client::Object;
+use client::{DeviceTaintRule, Object};
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, DeviceTaint, DeviceToleration};
-use k8s_openapi::api::resource::v1beta2::DeviceTaintSelector;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use k8s_openapi::{ClusterResourceScope, Metadata, Resource};
-use serde::{Deserialize, Serialize};
 
-/// What the scheduler reads of a DeviceTaintRule. k8s-openapi's 1.36 has the kind only before v1.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(crate) struct DeviceTaintRule {
-    metadata: ObjectMeta,
-    pub(crate) spec: RuleSpec,
+/// Whether the rule's taint forbids this allocation of a device.
+pub(crate) fn forbids(rule: &DeviceTaintRule, result: &DeviceRequestAllocationResult) -> bool {
+    rule.selects(&result.driver, &result.pool, &result.device)
+        && !is_tolerated(&rule.spec.taint, result.tolerations.as_deref())
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct RuleSpec {
-    /// An absent selector matches no device, and an empty one matches all.
-    device_selector: Option<DeviceTaintSelector>,
-    taint: DeviceTaint,
-}
-
-impl DeviceTaintRule {
-    /// Whether the rule's taint forbids this allocation of a device.
-    pub(crate) fn forbids(&self, result: &DeviceRequestAllocationResult) -> bool {
-        let taint = self.taint_of(&result.driver, &result.pool, &result.device);
-        taint.is_some_and(|taint| !is_tolerated(taint, result.tolerations.as_deref()))
-    }
-
-    /// The rule's taint, if the rule selects the device.
-    pub(super) fn taint_of(&self, driver: &str, pool: &str, device: &str) -> Option<&DeviceTaint> {
-        let selector = self.spec.device_selector.as_ref()?;
-        let criteria = [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)];
-        let is_selected =
-            criteria.iter().all(|(wanted, actual)| wanted.as_deref().is_none_or(|wanted| wanted == *actual));
-        is_selected.then_some(&self.spec.taint)
-    }
-
-    /// The pool that the selector names, or the empty name.
-    fn pool(&self) -> &str {
-        self.spec.device_selector.as_ref().and_then(|selector| selector.pool.as_deref()).unwrap_or_default()
-    }
-}
-
-impl Resource for DeviceTaintRule {
-    const API_VERSION: &'static str = "resource.k8s.io/v1";
-    const GROUP: &'static str = "resource.k8s.io";
-    const KIND: &'static str = "DeviceTaintRule";
-    const VERSION: &'static str = "v1";
-    const URL_PATH_SEGMENT: &'static str = "devicetaintrules";
-    type Scope = ClusterResourceScope;
-}
-
-impl Metadata for DeviceTaintRule {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
+/// The pool that the rule's selector names, or the empty name.
+fn pool_of(rule: &DeviceTaintRule) -> &str {
+    rule.spec.device_selector.as_ref().and_then(|selector| selector.pool.as_deref()).unwrap_or_default()
 }
 
 /// The rules by their pool and name, so that those for one node's devices cost the other nodes nothing.
@@ -78,16 +26,16 @@ impl TaintRules {
     /// Applies a rule's addition, change or deletion.
     pub(crate) fn set(&mut self, old: Option<&DeviceTaintRule>, new: Option<Arc<DeviceTaintRule>>) {
         if let Some(old) = old
-            && let Some(rules) = self.0.get_mut(old.pool())
+            && let Some(rules) = self.0.get_mut(pool_of(old))
         {
             rules.remove(old.name());
             if rules.is_empty() {
-                self.0.remove(old.pool());
+                self.0.remove(pool_of(old));
             }
         }
 
         if let Some(new) = new {
-            self.0.entry(new.pool().to_owned()).or_default().insert(new.name().to_owned(), new.clone());
+            self.0.entry(pool_of(&new).to_owned()).or_default().insert(new.name().to_owned(), new.clone());
         }
     }
 

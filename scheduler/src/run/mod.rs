@@ -39,7 +39,7 @@ use self::watch::{EventHandler, Kind};
 use self::watch_groups::PodGroupLister;
 use crate::autoscaler::{self, AutoscalerArgs};
 use crate::cache::Volumes;
-use crate::devices::{DeviceTaintRule, Devices};
+use crate::devices::Devices;
 use crate::extenders::Extenders;
 use crate::framework::ClusterEvent;
 use crate::node::{Detail, PodInfo};
@@ -58,7 +58,7 @@ struct Scheduler {
     volumes: Arc<Volumes>,
     devices: Arc<Devices>,
     /// `None` if their gate is off.
-    taint_rules: Option<client::Cache<DeviceTaintRule>>,
+    taint_rules: Option<client::Cache<client::DeviceTaintRule>>,
     claim_locks: ClaimLocks,
     budgets: client::Cache<PodDisruptionBudget>,
     pod_groups: PodGroupLister,

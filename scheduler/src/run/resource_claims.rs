@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Error, EventType, Key, ListOptions, Object, PatchKind};
+use client::{DeviceTaintRule, Error, EventType, Key, ListOptions, Object, PatchKind};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -18,7 +18,7 @@ use super::Scheduler;
 use super::failure::whole_seconds;
 use crate::cache::node_of;
 use crate::devices::{
-    ClaimVersion, DeviceTaintRule, FINALIZER, Reservation, allocation_of, conditions, consumers, extended,
+    ClaimVersion, FINALIZER, Reservation, allocation_of, conditions, consumers, extended, forbids,
     is_owned_by, is_same, results,
 };
 use crate::framework::ClusterEvent;
@@ -109,7 +109,7 @@ impl Scheduler {
         let rules =
             if unserved::require(cache).is_ok() { cache.list() } else { self.list_taint_rules().await? };
         for result in devices {
-            if let Some(rule) = rules.iter().find(|rule| rule.forbids(result)) {
+            if let Some(rule) = rules.iter().find(|rule| forbids(rule, result)) {
                 let device = format!("{}/{}/{}", result.driver, result.pool, result.device);
                 return Err(ClaimError::Tainted { device, rule: rule.name().to_owned() });
             }

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use client::{Change, Object};
+use client::{Change, DeviceTaintRule, Object};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 use parking_lot::{Mutex, MutexGuard};
@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::state::State;
 use crate::devices::extended::is_generated;
-use crate::devices::{DeviceTaintRule, Devices, allocation_of, consumers};
+use crate::devices::{Devices, allocation_of, consumers};
 use crate::framework::ClusterEvent;
 use crate::plugins::dynamic_resources::names_claim;
 

@@ -3,7 +3,7 @@
 use std::sync::Weak;
 
 use api::Gate;
-use client::{Cache, Client, Error, Informer, Target};
+use client::{Cache, Client, DeviceTaintRule, Error, Informer, Target};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use process::Drain;
 use tokio::sync::oneshot;
@@ -11,7 +11,6 @@ use tracing::warn;
 
 use super::shared::Shared;
 use super::start_informer;
-use crate::devices::DeviceTaintRule;
 use crate::framework::ClusterEvent;
 use crate::unserved;
 

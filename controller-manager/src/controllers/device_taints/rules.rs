@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Gate;
-use client::{Cache, Error, Key, Next, Object, WorkQueue};
+use client::{Cache, DeviceTaintRule, Error, Key, Next, Object, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{
     DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice,
@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use super::{results, toleration_end, users};
 use crate::caches::Caches;
 use crate::context::Context;
-use crate::kinds::DeviceTaintRule;
 use crate::object_meta::CachedObject;
 use crate::setup::Setup;
 use crate::taints::NO_EXECUTE;
@@ -137,20 +136,11 @@ fn evicts(rule: &DeviceTaintRule) -> bool {
     rule.spec.taint.effect == NO_EXECUTE
 }
 
-/// A rule without a selector selects no device, and one with an empty selector all.
-fn selects(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
-    rule.spec.device_selector.as_ref().is_some_and(|selector| {
-        [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)]
-            .into_iter()
-            .all(|(wanted, actual)| wanted.as_deref().is_none_or(|wanted| wanted == actual))
-    })
-}
-
 fn selected<'a>(
     rule: &'a DeviceTaintRule,
     claim: &'a ResourceClaim,
 ) -> impl Iterator<Item = &'a DeviceRequestAllocationResult> {
-    results(claim).iter().filter(move |result| selects(rule, &result.driver, &result.pool, &result.device))
+    results(claim).iter().filter(move |result| rule.selects(&result.driver, &result.pool, &result.device))
 }
 
 /// When the rule would evict the claim's pods if its effect were NoExecute.
@@ -191,7 +181,7 @@ fn count_published(rule: &DeviceTaintRule, slices: &[Arc<ResourceSlice>]) -> usi
     for spec in slices.iter().map(|slice| &slice.spec) {
         let devices = spec.devices.iter().flatten();
         let found =
-            devices.filter(|device| selects(rule, &spec.driver, &spec.pool.name, &device.name)).count();
+            devices.filter(|device| rule.selects(&spec.driver, &spec.pool.name, &device.name)).count();
 
         let (generation, total) = newest.entry((&spec.driver, &spec.pool.name)).or_insert((i64::MIN, 0));
         if spec.pool.generation > *generation {
@@ -254,8 +244,8 @@ mod tests {
             (json!({"driver": "d", "pool": "p", "device": "gpu"}), true),
             (json!({"driver": "d", "pool": "other"}), false),
         ] {
-            let rule = parse(&json!({"spec": {"deviceSelector": selector}}));
-            assert_eq!(selects(&rule, "d", "p", "gpu"), expected, "{selector}");
+            let rule: DeviceTaintRule = parse(&json!({"spec": {"deviceSelector": selector}}));
+            assert_eq!(rule.selects("d", "p", "gpu"), expected, "{selector}");
         }
     }
 
