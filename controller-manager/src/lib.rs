@@ -68,7 +68,6 @@ pub struct ControllerManager {
     lease: Option<LeaseOptions>,
     accounts: Option<ServiceAccounts>,
     connect: Option<Connect>,
-    workers: Option<(Handle, Client)>,
 }
 
 impl ControllerManager {
@@ -90,7 +89,6 @@ impl ControllerManager {
             }),
             accounts: flags.use_service_account_credentials.then(accounts).transpose()?,
             connect: None,
-            workers: None,
             flags,
         })
     }
@@ -98,12 +96,6 @@ impl ControllerManager {
     /// Makes the clients for federation members with `connect` instead of over the network.
     pub fn connect_members_with(self, connect: Connect) -> Self {
         Self { connect: Some(connect), ..self }
-    }
-
-    /// Runs the controllers on another runtime, with a client that was made on it. Busy controllers then delay
-    /// neither the Lease nor health checks.
-    pub fn run_controllers_on(self, runtime: Handle, client: Client) -> Self {
-        Self { workers: Some((runtime, client)), ..self }
     }
 
     /// The process-level flags: kubeconfig, health and metrics port, and logging.
@@ -118,16 +110,22 @@ impl ControllerManager {
 
     /// Runs the controllers, once elected, until the drain begins.
     /// A standby keeps the shared caches, unless `--delay-cache-until-active` is set.
-    pub fn start(mut self, client: Client, health: Health, drain: &Drain) -> Election {
+    ///
+    /// They run on `runtime`, with a client that was made on it. Busy controllers then delay neither the Lease nor
+    /// health checks.
+    pub fn start(
+        self,
+        client: Client,
+        (runtime, worker): (Handle, Client),
+        health: Health,
+        drain: &Drain,
+    ) -> Election {
         self.flags.warn();
         let (lease, running) = (self.lease.clone(), drain.clone());
-        leader::start_with(client, lease, drain, |leader| async move {
-            let Some((runtime, client)) = self.workers.take() else {
-                return self.run(leader, health, running).await;
-            };
+        leader::start(client, lease, drain, |leader| async move {
             let _entered = runtime.enter();
             running
-                .spawn_until_drain("leader", self.run(client.fenced_like(&leader), health, running.clone()));
+                .spawn_until_drain("leader", self.run(worker.fenced_like(&leader), health, running.clone()));
         })
     }
 

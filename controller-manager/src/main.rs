@@ -48,6 +48,6 @@ async fn run(workers: &Handle) -> anyhow::Result<()> {
     let (drain, health) = (Drain::new(), Health::new());
     ops.serve(OPS_ADDRESS, health.clone(), &drain).await?;
     manager.secure_port().serve(&client, &health, &drain).await?;
-    let manager = manager.run_controllers_on(workers.clone(), worker_client);
-    Ok(manager.start(client, health, &drain).until_signal(DRAIN_LIMIT).await?)
+    let election = manager.start(client, (workers.clone(), worker_client), health, &drain);
+    Ok(election.until_signal(DRAIN_LIMIT).await?)
 }

@@ -48,47 +48,12 @@ pub const LEASE: &str = "kube-scheduler";
 /// How long running work may take after the drain has begun.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Schedules pods until the drain begins; with `leader_elect`, only while it holds the lease.
-pub fn start(client: Client, leader_elect: bool, health: Health, drain: &Drain) -> Election {
-    start_with(client, leader_elect.then(|| LeaseOptions::named(LEASE)), health, drain)
-}
-
-/// Starts the scheduler like [`start`], with any Lease and timings.
-pub fn start_with(client: Client, lease: Option<LeaseOptions>, health: Health, drain: &Drain) -> Election {
-    start_with_autoscaler(client, lease, AutoscalerArgs::default(), health, drain)
-}
-
-/// Starts the scheduler like [`start_with`], and the node autoscaler under the same Lease if its flags name a
-/// provider.
-pub fn start_with_autoscaler(
-    client: Client,
-    lease: Option<LeaseOptions>,
-    autoscaler: AutoscalerArgs,
-    health: Health,
-    drain: &Drain,
-) -> Election {
-    start_with_config(client, lease, Config::default(), autoscaler, health, drain)
-}
-
-/// Starts scheduler and autoscaler with the profiles and extenders of a configuration file.
-pub fn start_with_config(
-    client: Client,
-    lease: Option<LeaseOptions>,
-    config: Config,
-    autoscaler: AutoscalerArgs,
-    health: Health,
-    drain: &Drain,
-) -> Election {
-    let scheduling = drain.clone();
-    let lease = lease.map(|lease| lease.warm_standby(!config.delays_cache));
-    leader::start_with(client, lease, drain, |client| async move {
-        run::run(client, config.settings, autoscaler, &health, &scheduling).await
-    })
-}
-
-/// Starts like [`start_with_config`], but schedules on another runtime, with a client that was made on it. A long
-/// attempt then delays neither the Lease nor health checks.
-pub fn start_apart(
+/// Schedules pods until the drain begins, and with a `lease` only while it holds that. The node autoscaler runs under
+/// the same Lease if its flags name a provider.
+///
+/// Both run on `runtime`, with a client that was made on it. A long attempt then delays neither the Lease nor health
+/// checks.
+pub fn start(
     client: Client,
     (runtime, worker): (tokio::runtime::Handle, Client),
     lease: Option<LeaseOptions>,
@@ -101,7 +66,7 @@ pub fn start_apart(
     // The Lease fences no call to a cloud provider or to a binding extender.
     let is_fenced = !autoscaler.is_enabled() && !config.settings.extenders.binds();
     let lease = lease.map(|lease| lease.resumable(is_fenced).warm_standby(!config.delays_cache));
-    leader::start_with(client, lease, drain, |leader| async move {
+    leader::start(client, lease, drain, |leader| async move {
         let (client, drain, _entered) = (worker.fenced_like(&leader), scheduling.clone(), runtime.enter());
         scheduling.spawn_until_drain("leader", async move {
             run::run(client, config.settings, autoscaler, &health, &drain).await

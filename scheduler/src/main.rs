@@ -110,15 +110,8 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
         let _entered = workers.enter();
         args.api.client("windlass-scheduler")?
     };
-    let election = windlass_scheduler::start_apart(
-        client,
-        (workers, worker),
-        lease,
-        config,
-        args.autoscaler,
-        health,
-        &drain,
-    );
+    let election =
+        windlass_scheduler::start(client, (workers, worker), lease, config, args.autoscaler, health, &drain);
     election.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
     Ok(())
 }

@@ -21,6 +21,6 @@ mod request;
 mod transport;
 mod zones;
 
-pub use controller::{start, start_with};
+pub use controller::start;
 pub use options::{Options, Policy, directory_url, host_name};
 pub use zones::Zones;

@@ -36,13 +36,8 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 /// Runs the federation controller until the drain begins. It costs one watch until the CRD of members exists.
 ///
 /// `hub` makes the live reads and the writes on the hub. `shared` may list and watch everything there; if it is a
-/// leader's client, members too are written only while the lease is held.
-pub fn start(hub: Client, shared: Client, connect: Connect, drain: &Drain) {
-    start_with_locator(hub, shared, connect, Locator::default(), drain);
-}
-
-/// Runs the controller as [`start`] does, and lets `locator` look up its placements.
-pub fn start_with_locator(hub: Client, shared: Client, connect: Connect, locator: Locator, drain: &Drain) {
+/// leader's client, members too are written only while the lease is held. `locator` looks up its placements.
+pub fn start(hub: Client, shared: Client, connect: Connect, locator: Locator, drain: &Drain) {
     let running = drain.clone();
     drain.spawn_until_drain("federation", async move {
         wait_for_crd(&shared).await;

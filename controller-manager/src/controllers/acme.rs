@@ -13,6 +13,6 @@ pub(super) fn register(setup: &mut Setup) {
     };
     let policy = setup.flags.acme.policy();
     setup.when_synced(move || {
-        acme::start_with(client, &shared, options, policy, Box::new(holds_templates), &drain)
+        acme::start(client, &shared, options, policy, Box::new(holds_templates), &drain)
     });
 }

@@ -128,7 +128,7 @@ const ALL: &[Controller] = &[
     controller("federation-controller", "federation-controller", |setup| {
         let (hub, shared) = (setup.client.clone(), setup.shared_client.clone());
         let (connect, locator, drain) = (setup.connect.clone(), setup.locator.clone(), setup.drain.clone());
-        setup.when_synced(move || federation::start_with_locator(hub, shared, connect, locator, &drain));
+        setup.when_synced(move || federation::start(hub, shared, connect, locator, &drain));
     }),
     controller("garbage-collector-controller", "generic-garbage-collector", garbage_collector::register),
     controller("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", horizontal_autoscaler::register)

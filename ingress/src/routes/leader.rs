@@ -43,7 +43,7 @@ impl Leader {
         loop {
             let (term, own, recorder) = (drain.child(), self.clone(), recorder.clone());
             let _election =
-                leader::start_with(client.clone(), lease.clone(), &term, |client| own.lead(client, recorder));
+                leader::start(client.clone(), lease.clone(), &term, |client| own.lead(client, recorder));
             term.draining().await;
             sleep(RETRY_INTERVAL).await;
             warn!("lost the leader election Lease; rejoining the election");

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use client::Client;
+use client::leader::LeaseOptions;
 use futures_util::FutureExt;
 use process::{Drain, Health};
+use tokio::runtime::Handle;
 use windlass_controller_manager::ControllerManager;
 
 use crate::clock::Clock;
@@ -44,6 +46,7 @@ pub(crate) async fn supervise(
         let _ = is_down.wait_for(|is_down| !is_down).await;
         let link = Link::new(&cluster, Actor::Daemon(component, cluster.next_process()));
         let client = Client::over(Arc::new(link.clone())).expect("a transport needs no configuration");
+        let workers = (Handle::current(), client.clone());
         let drain = Drain::new();
         let drain_limit = clock.run(|| match component {
             Component::Controllers => {
@@ -51,11 +54,14 @@ pub(crate) async fn supervise(
                 let connect =
                     move |config: &client::Config| Client::over(Arc::new(own.to_member(&config.server)));
                 let manager = controller_manager(scenario).connect_members_with(Arc::new(connect));
-                manager.start(client, Health::new(), &drain);
+                manager.start(client, workers, Health::new(), &drain);
                 windlass_controller_manager::DRAIN_LIMIT
             }
             Component::Scheduler => {
-                windlass_scheduler::start(client, scenario.elects, Health::new(), &drain);
+                let lease = scenario.elects.then(|| LeaseOptions::named(windlass_scheduler::LEASE));
+                let config = windlass_scheduler::Config::default();
+                let autoscaler = windlass_scheduler::AutoscalerArgs::default();
+                windlass_scheduler::start(client, workers, lease, config, autoscaler, Health::new(), &drain);
                 windlass_scheduler::DRAIN_LIMIT
             }
         });

@@ -44,17 +44,6 @@ pub fn start(
     client: Client,
     shared: &Client,
     options: Options,
-    is_skipped: Box<dyn Fn(&str) -> bool + Send + Sync>,
-    drain: &Drain,
-) {
-    start_with(client, shared, options, Policy::default(), is_skipped, drain);
-}
-
-/// Runs the controller as [`start`] does, with zones, issuers or a default certificate.
-pub fn start_with(
-    client: Client,
-    shared: &Client,
-    options: Options,
     policy: Policy,
     is_skipped: Box<dyn Fn(&str) -> bool + Send + Sync>,
     drain: &Drain,

@@ -124,7 +124,7 @@ impl Cluster {
         let handle = runtime.handle().clone();
         let _inside = handle.enter();
         let drain = Drain::new();
-        start_with(
+        start(
             self.api.client(),
             &self.api.client(),
             self.options.clone(),

@@ -63,7 +63,7 @@ async fn take_over(pages: Vec<Result<Page, Error>>, events: &[(RawKind, u64)]) -
     let server = Arc::new(Server(mock.clone(), Mutex::default()));
     let (client, lease) =
         (Client::over(server.clone()).unwrap(), LeaseOptions::named("lease").warm_standby(true));
-    leader::start_with(client, Some(lease), &drain, |client| async { drop(sender.send(client)) });
+    leader::start(client, Some(lease), &drain, |client| async { drop(sender.send(client)) });
     let (client, seen) = (started.await.unwrap(), Arc::new(Mutex::new(Vec::new())));
     let sink = seen.clone();
     let informer = Informer::<ConfigMap>::new(&client)

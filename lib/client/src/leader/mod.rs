@@ -12,7 +12,7 @@ use std::time::Duration;
 use process::Drain;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use tracing::{error, info};
+use tracing::info;
 
 pub use self::args::{LeaderArgs, LeaseOptions};
 use self::candidate::Candidate;
@@ -58,25 +58,12 @@ impl Election {
     }
 }
 
-/// Runs `work` once this process holds `lease` in `kube-system`, at once if that is `None`, and drops it
+/// Runs `work` once this process holds `lease`, at once if that is `None`, and drops it
 /// when the drain begins. Losing the lease begins the drain.
 ///
 /// The client given to `work` writes no object but events unless the lease is held. At the end of a drain
 /// the lease is released only if none of that client's writes can still arrive.
 pub fn start<F>(
-    client: Client,
-    lease: Option<&str>,
-    drain: &Drain,
-    work: impl FnOnce(Client) -> F + Send + 'static,
-) -> Election
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    start_with(client, lease.map(LeaseOptions::named), drain, work)
-}
-
-/// Runs `work` like [`start`], with the Lease and the timings from [`LeaderArgs::options`].
-pub fn start_with<F>(
     client: Client,
     lease: Option<LeaseOptions>,
     drain: &Drain,
@@ -141,18 +128,4 @@ pub async fn leading(client: &Client) {
         standby.taken_over().await;
         info!("caches have caught up with the previous leader");
     }
-}
-
-/// Waits until this process holds the lease `name` in `kube-system`, then returns; a task keeps
-/// renewing it. When it is lost the drain begins. After a drain the lease is left to run out, because
-/// other tasks may still write. Daemons use [`start`], which can release it safely.
-pub async fn lead(client: &Client, name: &str, drain: &Drain) {
-    let mut candidate = Candidate::new(client, LeaseOptions::named(name));
-    candidate.acquire(|| {}).await;
-    let lost = drain.clone();
-    drain.spawn_until_drain("lease", async move {
-        let error = candidate.renew_until_lost().await;
-        error!(%error, "leadership lost");
-        lost.begin();
-    });
 }

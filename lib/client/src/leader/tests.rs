@@ -23,7 +23,7 @@ async fn elect(mock: &Mock) -> Leader {
 async fn elect_with(mock: &Mock, options: LeaseOptions) -> Leader {
     let (sender, elected) = oneshot::channel();
     let (client, drain) = (mock.client(), Drain::new());
-    let election = start_with(client, Some(options), &drain, |client| async { drop(sender.send(client)) });
+    let election = start(client, Some(options), &drain, |client| async { drop(sender.send(client)) });
     let exit = tokio::spawn(election.until_signal(60 * SECOND));
     Leader { client: elected.await.expect("it is elected"), drain, exit }
 }
@@ -198,7 +198,7 @@ async fn flags_choose_the_lease_and_the_pace() {
     let flags =
         "lease-duration=4s renew-deadline=3s retry-period=500ms resource-name=n resource-namespace=ns";
     let (mock, options) = (Mock::default(), options(flags).expect("they are valid"));
-    let election = start_with(mock.client(), options, &Drain::new(), |_| async {});
+    let election = start(mock.client(), options, &Drain::new(), |_| async {});
     sleep(Duration::from_millis(2100)).await;
     let lease = mock.state().object.clone().expect("it leads");
     assert!(lease["metadata"]["namespace"] == "ns" && lease["metadata"]["name"] == "n", "{lease}");
