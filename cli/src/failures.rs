@@ -93,7 +93,7 @@ fn format_request_error(error: &Error, server: &str) -> Option<String> {
             format!("error: You must be logged in to the server ({failure})")
         }
         (client::Error::Api(_), reason) => format!("Error from server ({reason}): {error:#}"),
-        (client::Error::Unreachable(why), _) if why.contains("Connection refused") => {
+        _ if failure.is_connection_refused() => {
             let address = server.split_once("://").map_or(server, |(_, rest)| rest);
             let host = address.split('/').next().unwrap_or_default();
             format!(

@@ -129,7 +129,7 @@ mod tests {
         let tries = AtomicUsize::new(0);
         let (succeeded, error) = slow_start(100, &"", |at| {
             tries.fetch_add(1, Ordering::SeqCst);
-            async move { if at == 4 { Err(Error::Unreachable(String::new())) } else { Ok(()) } }
+            async move { if at == 4 { Err(Error::Unreachable("".into())) } else { Ok(()) } }
         })
         .await;
         assert_eq!((succeeded, error.is_some(), tries.into_inner()), (6, true, 7));

@@ -86,7 +86,7 @@ impl Protobuf {
 
     async fn call(&self, method: Method, uri: &str, body: Option<(&str, Bytes)>) -> Result<Bytes, Error> {
         let response = async { read(self.open(method, uri, body).await?).await };
-        tokio::time::timeout(CALL_TIMEOUT, response).await.map_err(unreachable)?
+        tokio::time::timeout(CALL_TIMEOUT, response).await.map_err(Error::unreachable)?
     }
 }
 
@@ -123,7 +123,7 @@ impl Transport for Protobuf {
             let body = this.open(Method::GET, &uri, None).await?.into_data_stream();
             let reader = StreamReader::new(body.map_err(std::io::Error::other));
             let frames = FramedRead::with_capacity(reader, LengthDelimitedCodec::new(), 0);
-            Ok(frames.map(|frame| event(&frame.map_err(unreachable)?)).boxed())
+            Ok(frames.map(|frame| event(&frame.map_err(Error::unreachable)?)).boxed())
         })
     }
 
@@ -168,7 +168,7 @@ fn list_uri(target: &Target, options: &ListOptions) -> String {
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Error> {
-    Ok(body.collect().await.map_err(unreachable)?.to_bytes())
+    Ok(body.collect().await.map_err(Error::unreachable)?.to_bytes())
 }
 
 fn event(frame: &[u8]) -> Result<RawEvent, Error> {
@@ -213,10 +213,6 @@ fn status(json: &[u8]) -> Error {
 
 fn malformed(error: impl ToString) -> Error {
     Error::Protocol(error.to_string())
-}
-
-fn unreachable(error: impl std::error::Error) -> Error {
-    Error::Unreachable(process::error_chain(&error))
 }
 
 #[cfg(test)]

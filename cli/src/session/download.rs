@@ -24,7 +24,7 @@ pub(super) async fn fetch(url: &str, ca: Option<&[u8]>, limit: usize, requires_t
         let client = connector::client(&uri, &Default::default(), ca, None).with_context(unreadable)?;
         let request = http::Request::get(&uri).header(header::USER_AGENT, "wlctl").body(Default::default())?;
         let response =
-            client.request(request).await.map_err(|error| anyhow!(cause(error))).with_context(unreadable)?;
+            client.request(request).await.map_err(|error| anyhow!(cause(&error))).with_context(unreadable)?;
         let status = response.status();
         if let Some(location) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
             uri = resolve_location(&uri, location.to_str()?).with_context(unreadable)?;

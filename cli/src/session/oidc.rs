@@ -215,7 +215,7 @@ async fn post(
     let request = request.header(header::ACCEPT, "application/json").header(header::USER_AGENT, "wlctl");
     let failed = |why: String| anyhow!("failed to refresh token: {why}");
     let response =
-        http.request(request.body(form.to_owned().into())?).await.map_err(|error| failed(cause(error)))?;
+        http.request(request.body(form.to_owned().into())?).await.map_err(|error| failed(cause(&error)))?;
     let status = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
     let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();

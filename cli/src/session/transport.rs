@@ -141,8 +141,10 @@ impl Transport {
         let (line, started) = (self.log(&request).await, Instant::now());
         let limit = self.timeout.unwrap_or(Duration::MAX);
         let response = match tokio::time::timeout(limit, connection.http.request(request)).await {
-            Ok(response) => response.map_err(|error| Error::Unreachable(cause(error))),
-            Err(_) => Err(Error::Unreachable(format!("no response in {limit:?} (--request-timeout)"))),
+            Ok(response) => {
+                response.map_err(|error| Error::Unreachable(client::Cause::new(cause(&error), error)))
+            }
+            Err(_) => Err(Error::Unreachable(format!("no response in {limit:?} (--request-timeout)").into())),
         };
         if let Some(line) = line {
             let status =
@@ -205,10 +207,8 @@ fn canonical_url(uri: &Uri) -> String {
 }
 
 /// Formats a transport error's sources, without hyper's generic top-level message.
-pub(super) fn cause(error: hyper_util::client::legacy::Error) -> String {
-    let error = anyhow::Error::new(error);
-    let causes: Vec<_> = error.chain().skip(1).map(ToString::to_string).collect();
-    if causes.is_empty() { error.to_string() } else { causes.join(": ") }
+pub(super) fn cause(error: &hyper_util::client::legacy::Error) -> String {
+    std::error::Error::source(error).map_or_else(|| error.to_string(), process::error_chain)
 }
 
 /// Says where a kubeconfig is, if this machine is a node that wladm set up.

@@ -1,12 +1,13 @@
 //! Errors of calls to the API server, with predicates as in apimachinery's `api/errors`.
 
 use std::time::Duration;
+use std::{fmt, io};
 
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use thiserror::Error as ThisError;
 
-/// A failed call.
+/// A failed call. Its message includes its causes, since most callers log it alone.
 #[derive(Debug, ThisError)]
 pub enum Error {
     /// The server rejected the request with this `Status`.
@@ -14,7 +15,7 @@ pub enum Error {
     Api(Box<Status>),
     /// No response: connection, TLS, timeout, or a server that is shutting down. Worth a retry.
     #[error("no response from the API server: {0}")]
-    Unreachable(String),
+    Unreachable(Cause),
     /// The response violates the protocol.
     #[error("unexpected response from the API server: {0}")]
     Protocol(String),
@@ -23,7 +24,56 @@ pub enum Error {
     Config(String),
 }
 
+/// Why a call got no response: a message, and the transport's error if there was one.
+#[derive(Debug)]
+pub struct Cause {
+    message: String,
+    error: Option<Box<dyn std::error::Error + Send + Sync>>,
+}
+
+impl Cause {
+    /// A transport's error, and a `message` that includes its sources.
+    pub fn new(message: String, error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self { message, error: Some(Box::new(error)) }
+    }
+
+    /// The first error of type `E` among the transport's error and its sources.
+    pub fn find<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        let first: &(dyn std::error::Error + 'static) = self.error.as_deref()?;
+        std::iter::successors(Some(first), |&error| error.source()).find_map(|error| error.downcast_ref())
+    }
+}
+
+impl From<String> for Cause {
+    fn from(message: String) -> Self {
+        Self { message, error: None }
+    }
+}
+
+impl From<&str> for Cause {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
 impl Error {
+    /// The error of a call that its transport failed.
+    pub fn unreachable(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Unreachable(Cause::new(process::error_chain(&error), error))
+    }
+
+    /// Nothing listens at the server's address, so the request was not sent.
+    pub fn is_connection_refused(&self) -> bool {
+        let Self::Unreachable(cause) = self else { return false };
+        cause.find::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     /// The HTTP status code, if the server responded.
     pub fn code(&self) -> Option<u16> {
         match self {
@@ -177,6 +227,8 @@ mod tests {
             let target = crate::Target::of::<k8s_openapi::api::core::v1::Node>().named("a");
             let error = crate::Client::new(&config).unwrap().get(&target).await.unwrap_err();
             assert!(error.to_string().contains("Connection refused"), "{protocol:?}: {error}");
+            assert_eq!(process::error_chain(&error), error.to_string(), "no cause is repeated");
+            assert!(error.is_connection_refused(), "{protocol:?}: {error:?}");
         }
     }
 

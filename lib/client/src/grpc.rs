@@ -17,7 +17,7 @@ use crate::resend::Resending;
 use crate::rest::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE, KEEP_ALIVE_TIMEOUT};
 use crate::transport::{BatchResults, Write};
 use crate::{
-    Config, Credentials, Error, ListOptions, Page, Raw, RawEvent, RawKind, Target, View, WriteOptions,
+    Cause, Config, Credentials, Error, ListOptions, Page, Raw, RawEvent, RawKind, Target, View, WriteOptions,
 };
 
 /// The largest message: an object at upstream's limit, or a part of a list.
@@ -260,10 +260,11 @@ fn from_status(status: tonic::Status) -> Error {
         Code::Unimplemented => {
             Error::Protocol("the server does not speak the windlass.v1 protocol; use REST".to_owned())
         }
-        _ => Error::Unreachable(match std::error::Error::source(&status) {
-            Some(source) => process::error_chain(source),
-            None => status.message().to_owned(),
-        }),
+        _ => {
+            let message = std::error::Error::source(&status)
+                .map_or_else(|| status.message().to_owned(), process::error_chain);
+            Error::Unreachable(Cause::new(message, status))
+        }
     }
 }
 

@@ -52,7 +52,7 @@ pub use config::{Config, Credentials, Protocol};
 pub use connection::Client;
 pub use decode::{decode, decode_with, report_undecodable};
 pub use device_taint_rule::{DeviceTaintRule, DeviceTaintRuleSpec};
-pub use error::Error;
+pub use error::{Cause, Error};
 pub use events::{EventType, Recorder, reference};
 pub use heartbeat::HeartbeatSchedule;
 pub use interner::Interner;

@@ -334,7 +334,7 @@ mod tests {
         let at = State::Watching("7".to_owned());
         let gone = Error::Api(Box::new(Status { code: Some(410), ..Default::default() }));
         assert_eq!(at.clone().after(Some(&gone)), State::NeedsList);
-        assert_eq!(at.clone().after(Some(&Error::Unreachable(String::new()))), at);
+        assert_eq!(at.clone().after(Some(&Error::Unreachable("".into()))), at);
         let future = br#"{"code": 504, "details": {"causes": [{"reason": "ResourceVersionTooLarge"}]}}"#;
         assert_eq!(at.clone().after(Some(&Error::from_status_json(future))), State::NeedsList);
         assert_eq!(at.clone().after(None), at);
@@ -373,7 +373,7 @@ mod tests {
         let (client, target) = (mock.client(), Target::default());
         let options = ListOptions { fields: "metadata.name=a".to_owned(), ..ListOptions::default() };
         // One attempt each, and four more by whichever has the turn.
-        mock.state().pages.extend((0..14).map(|_| Err(Error::Unreachable(String::new()))));
+        mock.state().pages.extend((0..14).map(|_| Err(Error::Unreachable("".into()))));
         let listed = [(); 10].map(|()| std::cell::Cell::new(false));
         let each =
             listed.iter().map(|listed| list_and_watch(&client, &target, &options, |_| listed.set(true)));

@@ -113,7 +113,7 @@ impl Pools {
         let response = resend(|| pool.request(request.clone())).await;
         let code = response.as_ref().ok().map(|response| response.status().as_u16());
         self.metrics.observe(method.as_str(), started, code);
-        response.map_err(unreachable)
+        response.map_err(Error::unreachable)
     }
 
     fn prepare(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, Error> {
@@ -175,9 +175,9 @@ impl Rest {
         let response = async { read_body(self.open(request).await?).await };
         let limit = self.0.current().custom.as_ref().map_or(Some(CALL_TIMEOUT), |custom| custom.timeout());
         let limit = limit.unwrap_or(Duration::MAX);
-        tokio::time::timeout(limit, response)
-            .await
-            .unwrap_or_else(|_| Err(Error::Unreachable(format!("no response in {} s", limit.as_secs_f64()))))
+        tokio::time::timeout(limit, response).await.unwrap_or_else(|_| {
+            Err(Error::Unreachable(format!("no response in {} s", limit.as_secs_f64()).into()))
+        })
     }
 
     pub(crate) async fn get(&self, target: &Target) -> Result<Raw, Error> {
@@ -237,7 +237,7 @@ pub async fn rejection(response: Response<Incoming>) -> Error {
 }
 
 async fn read_body(body: Incoming) -> Result<Bytes, Error> {
-    let body = body.collect().await.map_err(unreachable)?;
+    let body = body.collect().await.map_err(Error::unreachable)?;
     Ok(body.to_bytes())
 }
 
@@ -258,17 +258,13 @@ pub fn lines(body: Incoming) -> BoxStream<'static, Result<Bytes, Error>> {
             }
             match body.frame().await {
                 Some(Ok(frame)) => buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                Some(Err(error)) => return Some((Err(unreachable(error)), None)),
+                Some(Err(error)) => return Some((Err(Error::unreachable(error)), None)),
                 None if buffer.is_empty() => return None,
                 None => return Some((Ok(buffer.freeze()), None)),
             }
         }
     })
     .boxed()
-}
-
-fn unreachable(error: impl std::error::Error) -> Error {
-    Error::Unreachable(process::error_chain(&error))
 }
 
 fn with_query(target: &Target, query: &str) -> String {

@@ -117,13 +117,13 @@ impl Link {
     async fn carry(&self, loss: &str, kind: &str) -> Result<(), Error> {
         if self.is_cut_off() && chance(50) {
             pause(0..MAX_TIMEOUT).await;
-            return Err(Error::Unreachable("timed out".to_owned()));
+            return Err(Error::Unreachable("timed out".into()));
         }
         let faults = self.cluster.faults();
         let is_slow = self.is_partitioned() || self.injects(faults.slow, "slow message", kind);
         pause(if is_slow { 50..MAX_LATENCY } else { 1..4 }).await;
         if self.is_partitioned() || self.injects(faults.lost, loss, kind) {
-            return Err(Error::Unreachable("connection reset".to_owned()));
+            return Err(Error::Unreachable("connection reset".into()));
         }
         Ok(())
     }
@@ -247,7 +247,7 @@ impl Watch {
             return Err(rejection(410, "Expired", kind, "too old resource version"));
         }
         if link.is_partitioned() || link.injects(faults.broken_watch, "broken watch", kind) {
-            return Err(Error::Unreachable("connection reset".to_owned()));
+            return Err(Error::Unreachable("connection reset".into()));
         }
         let lag = millis(if link.injects(faults.lag, "delayed watch", kind) { 20..MAX_LAG } else { 1..6 });
         if let Some(rest) = (at + lag).checked_sub(host::elapsed()) {

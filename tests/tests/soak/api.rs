@@ -82,7 +82,7 @@ impl Api {
 /// Runs a call for at most [`REQUEST_TIMEOUT`].
 pub(crate) fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let result = RUNTIME.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, call).await });
-    result.unwrap_or_else(|elapsed| Err(Error::Unreachable(elapsed.to_string())))
+    result.unwrap_or_else(|elapsed| Err(Error::unreachable(elapsed)))
 }
 
 pub(crate) fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {

@@ -122,7 +122,7 @@ impl Connection {
         let first = send.clone()(route);
         Box::pin(async move {
             match first.await {
-                Err(Error::Unreachable(why)) if why.contains("Connection refused") => {}
+                Err(error) if error.is_connection_refused() => {}
                 result => return result,
             }
             sleep(FAILOVER_DELAY).await;
@@ -184,7 +184,7 @@ impl Transport for Connection {
             Box::pin(async move {
                 let events = client.watch(&target, &options).await.map_err(|error| match error {
                     // The reflector resumes only after errors that it takes for an outage.
-                    Error::Unreachable(cause) if endpoints.relists => Error::Protocol(cause),
+                    Error::Unreachable(cause) if endpoints.relists => Error::Protocol(cause.to_string()),
                     error => error,
                 })?;
                 let token = endpoints.watches.lock()[server].clone();
@@ -239,7 +239,7 @@ fn until_closed<T: 'static>(
 }
 
 fn closed_error() -> Error {
-    Error::Unreachable("connection closed".to_owned())
+    Error::Unreachable("connection closed".into())
 }
 
 /// The server to which a node moves. The nodes of one server spread evenly over all others.

@@ -254,7 +254,7 @@ impl Prober {
         if Instant::now() >= self.next_renewal {
             self.next_renewal = Instant::now() + MIN_RENEWAL_INTERVAL;
             let renewal = credentials::renew(&connection.session.client, &self.context.hub, &secret, expires);
-            let timed_out = |_| Err(Error::Unreachable(format!("no response in {PROBE_PERIOD:?}")));
+            let timed_out = |_| Err(Error::Unreachable(format!("no response in {PROBE_PERIOD:?}").into()));
             let renewed = timeout(PROBE_PERIOD, renewal).await.unwrap_or_else(timed_out);
             let stored = renewed.map(|secret| self.context.secrets.observe_owned(secret));
             self.renewal_error = stored.err().map(|error| error.to_string());

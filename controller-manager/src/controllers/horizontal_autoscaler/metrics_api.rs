@@ -95,7 +95,9 @@ impl MetricsApi<'_> {
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let response = tokio::time::timeout(TIMEOUT, self.client.document(path, "application/json")).await;
-        let json = match response.map_err(|_| Error::Unreachable(format!("timed out after {TIMEOUT:?}")))? {
+        let json = match response
+            .map_err(|_| Error::Unreachable(format!("timed out after {TIMEOUT:?}").into()))?
+        {
             Err(error @ Error::Protocol(_)) if error.is_not_found_or_unserved() => {
                 let message = Some("the server could not find the requested resource".to_owned());
                 return Err(Error::Api(Box::new(Status { code: Some(404), message, ..Status::default() })));

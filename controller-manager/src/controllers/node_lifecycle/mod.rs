@@ -243,7 +243,8 @@ impl Controller {
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
-    response.unwrap_or_else(|_| Err(Error::Unreachable(format!("timed out after {RESPONSE_TIMEOUT:?}"))))
+    response
+        .unwrap_or_else(|_| Err(Error::Unreachable(format!("timed out after {RESPONSE_TIMEOUT:?}").into())))
 }
 
 /// A taint's key and effect, for comparisons that ignore `timeAdded`.

@@ -251,7 +251,7 @@ impl Server {
                     about.or(self.logs_bodies.then(|| format!(" {}", String::from_utf8_lossy(&body))));
                 self.writes.lock().push(format!("CREATE {}{}", target.resource, about.unwrap_or_default()));
                 if target.resource == "pods" && std::mem::take(&mut *self.loses_response.lock()) {
-                    return Err(Error::Unreachable(String::new()));
+                    return Err(Error::Unreachable("".into()));
                 }
                 if target.resource == "controllerrevisions" {
                     let mut revision: Value = serde_json::from_slice(&body).unwrap();
@@ -301,7 +301,7 @@ impl Transport for Server {
             return if *hangs {
                 Box::pin(pending())
             } else {
-                Box::pin(ready(Err(Error::Unreachable(String::new()))))
+                Box::pin(ready(Err(Error::Unreachable("".into()))))
             };
         }
         if self

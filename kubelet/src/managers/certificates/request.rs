@@ -71,7 +71,7 @@ async fn issued(client: &Client, created: &CertificateSigningRequest) -> anyhow:
         delay = POLL.next(delay);
         let stored = match client.api::<CertificateSigningRequest>().get(&created.key()).await {
             Err(Error::Unreachable(error)) => {
-                debug!(error, "cannot read the CertificateSigningRequest");
+                debug!(%error, "cannot read the CertificateSigningRequest");
                 continue;
             }
             stored => stored?.context("it was deleted")?,

@@ -272,7 +272,7 @@ impl NodeStatusUpdater {
             Err(error) if error.is_already_exists() => nodes
                 .get(&key)
                 .await?
-                .ok_or_else(|| Error::Unreachable("the Node was deleted during its registration".to_owned())),
+                .ok_or_else(|| Error::Unreachable("the Node was deleted during its registration".into())),
             created => created,
         }
     }

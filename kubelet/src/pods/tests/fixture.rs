@@ -17,7 +17,7 @@ pub(super) struct Stored {
 impl Stored {
     pub(super) fn patch(&mut self, patch: &Value) -> Result<Pod, Error> {
         if !self.is_reachable {
-            return Err(Error::Unreachable("partitioned".to_owned()));
+            return Err(Error::Unreachable("partitioned".into()));
         }
         self.writes += 1;
         Ok(self.apply(patch))

@@ -77,7 +77,7 @@ impl Cluster for Server {
     /// A token's text is its time of issue.
     fn token<'a>(&'a self, _: &'a Key, request: TokenRequest) -> ApiFuture<'a, TokenRequestStatus> {
         let Some(offset) = *self.clock_offset.lock() else {
-            return Box::pin(async { Err(Error::Unreachable("no tokens here".to_owned())) });
+            return Box::pin(async { Err(Error::Unreachable("no tokens here".into())) });
         };
 
         let now = wall_clock::true_time() + offset;

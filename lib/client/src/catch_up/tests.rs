@@ -88,7 +88,7 @@ async fn a_standby_catches_up_without_a_list() {
     assert_eq!(take_over(vec![page(5)], &[]).await, (vec![5], vec![1]));
     assert_eq!(take_over(vec![page(7)], &[(Modified, 6), (Modified, 7)]).await, (vec![5, 6, 7], vec![1]));
     let events = [(Bookmark, 6), (Modified, 7), (Bookmark, 9)];
-    let pages = vec![Err(Error::Unreachable(String::new())), page(9)];
+    let pages = vec![Err(Error::Unreachable("".into())), page(9)];
     assert_eq!(take_over(pages, &events).await, (vec![5, 7], vec![1, 1]));
 }
 

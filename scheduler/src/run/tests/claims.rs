@@ -57,7 +57,7 @@ impl Server {
             *stored = new;
         }
         if is_status && matches!(self.failure, InjectedFailure::LostRequest | InjectedFailure::LostResponse) {
-            return Err(Error::Unreachable("lost".to_owned()));
+            return Err(Error::Unreachable("lost".into()));
         }
         Ok(stored.to_string().into())
     }

@@ -99,7 +99,7 @@ fn two_pods() -> Vec<(&'static str, Value)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_bind_response_keeps_the_pod_assumed_and_a_rejection_does_not() {
-    let lost = writes("1", two_pods(), |_| Err(Error::Unreachable("lost".to_owned()))).await;
+    let lost = writes("1", two_pods(), |_| Err(Error::Unreachable("lost".into()))).await;
     assert!(lost.len() > 1 && lost.iter().all(|write| write == "binding a"), "{lost:?}");
     let rejected = writes("1", two_pods(), |_| Err(status(403))).await;
     assert!(rejected.iter().any(|write| write == "binding b"), "{rejected:?}");
