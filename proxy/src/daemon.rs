@@ -8,28 +8,21 @@ use process::server::Server;
 use process::{Drain, Health};
 use tracing::warn;
 
-use crate::cluster::{Cluster, Detail};
-use crate::dns::{self, DnsService, Resolver, Standby, StubDomains, Zone};
-use crate::firewall::Mode::{Manage, Remove};
-use crate::flags::{Flags, HostArgs, OPS_PORT};
+use crate::cluster::Cluster;
+use crate::dns::{DnsService, Resolver, Standby, StubDomains, Zone};
+use crate::flags::{Flags, OPS_PORT};
 use crate::metrics::Metrics;
 use crate::ops::ProxyHealth;
 use crate::pods::PodNetwork;
 use crate::pods::topology::IPV6_MINIMUM_MTU;
-use crate::reserved::ReservedArgs;
 use crate::sync::{Config, NodeNetwork};
 use crate::{cleanup, sysctl};
 
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), OPS_PORT);
 
 /// Checks the flags and spawns the tasks, which run until the drain. A `standby` serves only DNS.
-pub async fn start(
-    flags: Flags,
-    reserved: ReservedArgs,
-    host: HostArgs,
-    standby: Option<Standby>,
-    drain: &Drain,
-) -> anyhow::Result<()> {
+pub async fn start(flags: Flags, standby: Option<Standby>, drain: &Drain) -> anyhow::Result<()> {
+    let Flags { host, reserved, .. } = &flags;
     let has_wireguard = flags.pod_network == PodNetwork::Wireguard;
     ensure!(
         has_wireguard == host.wireguard_key_file.is_some(),
@@ -48,18 +41,18 @@ pub async fn start(
         warn!("--pod-mtu has no effect with --pod-network=none");
     }
     let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is not a domain name")?;
-    let stubs = StubDomains::new(flags.dns_stub_domain, &zone, &flags.cluster_dns)
+    let stubs = StubDomains::new(flags.dns_stub_domain.clone(), &zone, &flags.cluster_dns)
         .map_err(|cause| anyhow!("invalid --dns-stub-domain: {cause}"))?;
     let health = Health::new();
     let client = flags.api.client("windlass-proxy")?;
     let dns = |cluster| {
-        let resolver = Resolver::new(zone, cluster, flags.resolv_conf, flags.cluster_dns.clone());
+        let resolver = Resolver::new(zone, cluster, flags.resolv_conf.clone(), flags.cluster_dns.clone());
         let resolver = resolver.with_stub_domains(stubs);
         let resolver = if host.dns_node_names { resolver.with_node_names() } else { resolver };
         DnsService::new(resolver, flags.cluster_dns.clone(), host.dns_state_dir.clone(), drain)
     };
     if let Some(standby) = standby {
-        let cluster = Cluster::watch_services_with(Detail::Compact, &client, "", drain);
+        let cluster = Cluster::watch_services(&client, "", drain);
         return Ok(dns(cluster).start_standby(&client, standby).await?);
     }
     let metrics = Metrics::register();
@@ -69,33 +62,12 @@ pub async fn start(
         let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         drain.spawn("metrics", server.public().run(ops.metrics_routes(), drain.clone()));
     }
-    let node = match flags.hostname_override {
-        Some(name) => name,
+    let node = match &flags.hostname_override {
+        Some(name) => name.clone(),
         None => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
     };
     let recorder = Recorder::new(&client, "windlass-proxy", &node, drain);
-    let config = Config {
-        node: node.clone(),
-        cluster_ranges: flags.cluster_cidr.clone(),
-        dns: flags.cluster_dns.iter().map(|address| SocketAddr::new(*address, dns::PORT)).collect(),
-        translates_dns: true,
-        pod_network: flags.pod_network,
-        pod_mtu: host.pod_mtu.filter(|_| flags.pod_network != PodNetwork::None),
-        cni_directory: flags.cni_conf_dir.clone(),
-        cni_state: flags.cni_state_dir,
-        cni_results: (flags.pod_network != PodNetwork::None).then(|| flags.cni_cache_dir.join("results")),
-        shapes_traffic: flags.cni_bandwidth,
-        wireguard_key_file: host.wireguard_key_file.unwrap_or_default(),
-        has_checksum_offload: host.vxlan_checksum_offload,
-        conntrack: flags.conntrack,
-        reserved: reserved.clone(),
-        holds_addresses: flags.hold_load_balancer_addresses,
-        state_directory: Some(host.dns_state_dir.clone()),
-        firewall: Some(if host.manage_firewall { Manage(health.check("firewall")) } else { Remove }),
-        cni_check: Some(health.check("cni")),
-        routes_check: Some(health.check("routes")),
-        recorder: Some(recorder.clone()),
-    };
+    let config = Config::new(&flags, node.clone(), &health, Some(recorder.clone()));
     let network = NodeNetwork::new(config, drain)?;
     let cluster = if flags.pod_network == PodNetwork::None {
         cleanup::pod_network(&flags.cni_conf_dir)?;
@@ -105,10 +77,10 @@ pub async fn start(
                 "without --cluster-cidr (clusterCIDR), pods outside the nodes' podCIDRs are masqueraded at Services"
             );
         }
-        Cluster::watch_services_with(Detail::Compact, &client, &node, drain)
+        Cluster::watch_services(&client, &node, drain)
     } else {
         sysctl::set();
-        Cluster::watch_with(Detail::Compact, &client, &node, drain)
+        Cluster::watch(&client, &node, drain)
     };
     let cluster = if has_wireguard { cluster.watch_wireguard_peers(&client, drain) } else { cluster };
     if let Some(endpoint) = reserved.control_plane_endpoint() {

@@ -14,7 +14,6 @@ pub mod balancer;
 mod bisect;
 pub mod cleanup;
 pub mod cluster;
-mod compat;
 pub mod conntrack;
 pub mod daemon;
 pub mod dns;

@@ -19,22 +19,22 @@ fn main() -> anyhow::Result<()> {
 
 #[tokio::main]
 async fn run() -> anyhow::Result<()> {
-    let (flags, mut reserved, host, warnings) = Flags::load_all(std::env::args_os())?;
+    let (mut flags, warnings) = Flags::load(std::env::args_os())?;
     logging::init(&flags.log);
-    host.features.apply();
+    flags.host.features.apply();
     // The gates may come from a file that is shared with upstream's components.
-    if let Err(error) = host.features.check() {
+    if let Err(error) = flags.host.features.check() {
         tracing::warn!("{error}");
     }
-    let standby = host.dns_standby.then(dns::Standby::wait).transpose();
+    let standby = flags.host.dns_standby.then(dns::Standby::wait).transpose();
     let standby = standby.context("--dns-standby is only for the proxy's own child")?;
     process::quarantine_stalls();
     warnings.iter().for_each(|warning| warn!("--config: {warning}"));
-    if let Err(error) = reserved.set_node_port_range(&flags.node_port_range) {
+    if let Err(error) = flags.reserved.set_node_port_range(&flags.node_port_range) {
         warn!("--node-port-range is ignored: {error}");
     }
-    debug!(?flags, ?reserved, ?host, "starting");
-    if host.preflight {
+    debug!(?flags, "starting");
+    if flags.host.preflight {
         let report = preflight::run(flags.pod_network, &flags.cni_conf_dir);
         report.errors.iter().for_each(|error| println!("{error}"));
         report.warnings.iter().for_each(|warning| println!("warning: {warning}"));
@@ -42,12 +42,12 @@ async fn run() -> anyhow::Result<()> {
         return Ok(());
     }
     if flags.cleanup {
-        balancer::remove_state(&host.dns_state_dir);
-        dns::remove_state(&host.dns_state_dir);
+        balancer::remove_state(&flags.host.dns_state_dir);
+        dns::remove_state(&flags.host.dns_state_dir);
         return cleanup::cleanup(&flags.cni_conf_dir);
     }
     let drain = Drain::new();
     heap::keep_trimmed(&drain);
-    daemon::start(flags, reserved, host, standby, &drain).await?;
+    daemon::start(flags, standby, &drain).await?;
     Ok(drain.until_signal(DRAIN_TIMEOUT).await?)
 }

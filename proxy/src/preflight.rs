@@ -100,7 +100,7 @@ fn load_rules(pod_network: PodNetwork) -> Result<(), NftError> {
         PodNetwork::Wireguard => Rules::wireguard(Vec::new(), &[]),
         _ => Rules::new(Vec::new(), &[]),
     };
-    rules.configure(Draw::supported(&mut kernel), false);
+    rules.configure(Draw::supported(&mut kernel));
     rules.update(&cluster, &cluster.take_pending(), &Nodes::default());
     rules.enable_pods_table();
     kernel.apply(&rules.take_changes())

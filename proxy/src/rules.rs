@@ -92,9 +92,9 @@ impl Rules {
         self.reserved.flags = flags;
     }
 
-    /// Chooses the form of the services tables. Call it before the first update.
-    pub(crate) fn configure(&mut self, draw: Draw, translates_dns: bool) {
-        self.services = self.services.each_ref().map(|services| services.configured(draw, translates_dns));
+    /// Chooses the form of the services tables, and translates cluster DNS. Call it before the first update.
+    pub(crate) fn configure(&mut self, draw: Draw) {
+        self.services = self.services.each_ref().map(|services| services.configured(draw));
     }
 
     /// The traffic that the host's firewall must accept, as of the last update.

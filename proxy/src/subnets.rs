@@ -2,7 +2,7 @@
 //! proxy may not write.
 //!
 //! They are the last entry of the annotation that lists the held addresses, as in `192.0.2.200,subnets=192.0.2.0/24
-//! fd00::/64`. An agent of 0.4.0 rewrites that annotation, so a node that is rolled back stops publishing them.
+//! fd00::/64`.
 
 use std::net::IpAddr;
 
@@ -21,7 +21,7 @@ const MAX_ENTRY_BYTES: usize = PREFIX.len() + MAX_SUBNETS * 44;
 pub(crate) struct Subnets(Vec<IpNet>);
 
 impl Subnets {
-    /// `None` for a node whose proxy may know nothing of subnets.
+    /// `None` for a node that publishes none.
     pub(crate) fn of(node: &Node) -> Option<Self> {
         let list = entry(node.metadata.annotations.as_ref()?.get(ANNOTATION)?)?.strip_prefix(PREFIX)?;
         let subnets = list.split(' ').take(MAX_SUBNETS).filter_map(|text| text.parse().ok());

@@ -1,8 +1,8 @@
 //! Elects the node that holds each load-balancer address, as MetalLB's layer 2 mode does. Every node computes the same
 //! result from the same objects, and losing a node moves only the addresses that it held.
 //!
-//! Proxies of 0.4.0 go by the hash alone, and their nodes publish no subnets. So that an address has one holder while
-//! they run beside later ones, it only ever moves from one node that publishes its subnets to another.
+//! A node without wladm's agent publishes no subnets, and takes part by the hash alone. An address only ever moves from
+//! one node that publishes its subnets to another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -25,8 +25,6 @@ pub(crate) use snapshot::Snapshot;
 pub use snapshot::remove_state;
 
 use self::interfaces::Placement;
-#[allow(deprecated)]
-pub use crate::compat::Held;
 use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp, ndp};
 
 fn label(link: &Link) -> Option<String> {

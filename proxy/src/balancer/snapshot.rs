@@ -21,7 +21,7 @@ pub(crate) struct Snapshot {
     /// The node's own address, which identifies the interface.
     pub node: Option<IpAddr>,
     pub ranks: Ranks,
-    /// A proxy of 0.4.0 ignores them, and replaces the file without them: the node then stops publishing subnets.
+    /// Absent from the files of 0.4.0.
     #[serde(default)]
     pub subnets: Vec<String>,
 }

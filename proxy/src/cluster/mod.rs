@@ -29,7 +29,6 @@ use tracing::warn;
 pub(crate) use self::batch::{Batch, ServiceSnapshot};
 use self::index::Index;
 pub(crate) use self::slice::{CachedEndpoint, CachedSlice};
-pub use self::trim::Detail;
 pub(crate) use self::trim::IMPORT_NAME;
 use crate::policy::{Observed, PeerPod};
 use crate::services::cluster_addresses;
@@ -88,8 +87,7 @@ struct Shared {
 /// All pods and namespaces. They are watched only once a NetworkPolicy exists.
 type Peers = (Cache<PeerPod>, Cache<Namespace>);
 
-/// The caches of everything that the proxy reads. Objects are whole, unless it is made with [`Detail::Compact`].
-/// Cheap to clone.
+/// The caches of everything that the proxy reads. Objects keep only the fields that rules and DNS need. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// All Services.
@@ -105,7 +103,6 @@ pub struct Cluster {
     wireguard_peers: Cache<ConfigMap>,
     policies: Cache<NetworkPolicy>,
     peers: Arc<OnceLock<Peers>>,
-    detail: Detail,
     /// The name of this node.
     node: String,
     /// For starting the `peers` watches on demand; `None` in tests.
@@ -115,38 +112,34 @@ pub struct Cluster {
 
 impl Cluster {
     /// Watches what Services and DNS need, until the drain. It has no pods and no policies.
-    pub fn watch_services_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
+    pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
         let [a, b, c] = [(); 3].map(|()| shared.clone());
         let slices = Informer::new(client).on_change(move |change| b.slice_changed(change));
-        let slices = if detail == Detail::Compact { slices.trimmed(CachedSlice::trim) } else { slices };
-        let slices = slices.start(drain);
+        let slices = slices.trimmed(CachedSlice::trim).start(drain);
         Self {
-            services: detail
-                .informer(client, trim::service)
+            services: trim::informer(client, trim::service)
                 .on_change(move |change| a.service_changed(change))
                 .start(drain),
             slices_by_service: by_service(&slices),
             slices,
-            nodes: detail
-                .informer(client, trim::node)
+            nodes: trim::informer(client, trim::node)
                 .on_change(nodes::event_handler(node, move || c.mark_nodes(), drain))
                 .start(drain),
             node: node.to_owned(),
             source: Some((client.clone(), drain.clone())),
             shared,
-            ..Self::of_with(detail, vec![], vec![], vec![], vec![])
+            ..Self::of(vec![], vec![], vec![], vec![])
         }
     }
 
     /// Watches everything that the proxy needs, until the drain.
-    pub fn watch_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
-        let mut cluster = Self::watch_services_with(detail, client, node, drain);
+    pub fn watch(client: &Client, node: &str, drain: &Drain) -> Self {
+        let mut cluster = Self::watch_services(client, node, drain);
         let [a, b, c] = [(); 3].map(|()| cluster.shared.clone());
         cluster.service_cidrs = Informer::new(client).on_change(move |_| c.mark_nodes()).start(drain);
-        cluster.policies = detail.informer(client, |_| ()).on_change(move |_| a.mark_policies()).start(drain);
-        cluster.pods = detail
-            .informer(client, |_| ())
+        cluster.policies = trim::informer(client, |_| ()).on_change(move |_| a.mark_policies()).start(drain);
+        cluster.pods = trim::informer(client, |_| ())
             .preferring(peer_pods())
             .fields(&format!("spec.nodeName={node}"))
             .on_change(move |change: &Change<Pod>| {
@@ -180,25 +173,18 @@ impl Cluster {
         self.wireguard_peers.list().first().and_then(|list| list.data.clone()).unwrap_or_default()
     }
 
-    /// A cluster with fixed contents, for tests.
-    pub fn of(services: Vec<Service>, slices: Vec<EndpointSlice>, nodes: Vec<Node>, pods: Vec<Pod>) -> Self {
-        Self::of_with(Detail::Whole, services, slices, nodes, pods)
-    }
-
-    /// A cluster with fixed contents, which it keeps in the given detail.
-    pub fn of_with(
-        detail: Detail,
+    /// A cluster with fixed contents.
+    pub fn of(
         mut services: Vec<Service>,
         slices: Vec<EndpointSlice>,
         mut nodes: Vec<Node>,
         pods: Vec<Pod>,
     ) -> Self {
         let mut slices: Vec<_> = slices.into_iter().map(CachedSlice::of).collect();
-        if detail == Detail::Compact {
-            services.iter_mut().for_each(trim::service);
-            slices.iter_mut().for_each(CachedSlice::trim);
-            nodes.iter_mut().for_each(trim::node);
-        }
+        services.iter_mut().for_each(trim::service);
+        slices.iter_mut().for_each(CachedSlice::trim);
+        nodes.iter_mut().for_each(trim::node);
+
         let (services, slices) = (Cache::of(services), Cache::of(slices));
         let shared = Shared::default();
         for service in services.list() {
@@ -221,7 +207,6 @@ impl Cluster {
             wireguard_peers: Cache::of([]),
             policies: Cache::of([]),
             peers: Arc::default(),
-            detail,
             node: String::new(),
             source: None,
             shared: Arc::new(shared),
@@ -295,7 +280,7 @@ impl Cluster {
                     a.mark_policies();
                 }
             });
-        let namespaces = self.detail.informer(client, |_| ()).on_change(move |_| b.mark_policies());
+        let namespaces = trim::informer(client, |_| ()).on_change(move |_| b.mark_policies());
         let peers = (pods.start(drain), namespaces.start(drain));
         let (pods, namespaces) = peers.clone();
         drain.spawn_until_drain("policy-peers", async move {
@@ -509,7 +494,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_are_whole_unless_compact_ones_are_requested() {
+    async fn objects_lose_the_fields_that_the_proxy_does_not_read() {
         let list = |uri: Uri| async move {
             if uri.query().is_some_and(|query| query.contains("watch=")) {
                 std::future::pending::<()>().await;
@@ -525,22 +510,15 @@ mod tests {
                 .to_string()
         };
         let (client, drain) = (client_of(axum::Router::new().fallback(list)).await, Drain::new());
-        for (cluster, is_whole) in [
-            (Cluster::of(objects(), objects(), objects(), objects()), true),
-            (Cluster::watch(&client, "", &drain), true),
-            (Cluster::watch_services(&client, "", &drain), true),
-            (Cluster::of_with(Detail::Compact, objects(), objects(), objects(), vec![]), false),
-            (Cluster::watch_with(Detail::Compact, &client, "", &drain), false),
-        ] {
+        for cluster in
+            [Cluster::of(objects(), objects(), objects(), vec![]), Cluster::watch(&client, "", &drain)]
+        {
             cluster.synced().await;
             cluster.pods.synced().await;
-            assert_eq!(*cluster.services.list()[0] == objects::<Service>()[0], is_whole);
-            assert_eq!(*cluster.nodes.list()[0] == objects::<Node>()[0], is_whole);
-            assert_eq!(
-                *cluster.slices_of(&Key::new("a", "web"))[0] == objects::<EndpointSlice>()[0],
-                is_whole
-            );
-            assert!(cluster.pods.list().iter().all(|pod| pod.metadata.managed_fields.is_some() == is_whole));
+            assert_ne!(*cluster.services.list()[0], objects::<Service>()[0]);
+            assert_ne!(*cluster.nodes.list()[0], objects::<Node>()[0]);
+            assert_ne!(*cluster.slices_of(&Key::new("a", "web"))[0], objects::<EndpointSlice>()[0]);
+            assert!(cluster.pods.list().iter().all(|pod| pod.metadata.managed_fields.is_none()));
         }
     }
 

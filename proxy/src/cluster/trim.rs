@@ -12,24 +12,9 @@ use crate::subnets;
 /// On a derived Service, the name of the ServiceImport whose ClusterSet IP it has.
 pub(crate) const IMPORT_NAME: &str = "multicluster.kubernetes.io/service-name";
 
-/// How much of each object a [`Cluster`](super::Cluster) keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Detail {
-    /// Every field.
-    Whole,
-    /// Only what rules and DNS need. Watched objects have no managed fields. Services lose their selectors, IP families and most
-    /// metadata; Nodes most of their annotations and status; EndpointSlices most metadata, zones and target references.
-    Compact,
-}
-
-impl Detail {
-    /// An informer that, if compact, drops managed fields and applies `trim`.
-    pub(super) fn informer<K: Object>(self, client: &Client, trim: fn(&mut K)) -> Informer<K> {
-        match self {
-            Self::Whole => Informer::new(client),
-            Self::Compact => Informer::new(client).without_managed_fields().trimmed(trim),
-        }
-    }
+/// An informer that drops managed fields and applies `trim`.
+pub(super) fn informer<K: Object>(client: &Client, trim: fn(&mut K)) -> Informer<K> {
+    Informer::new(client).without_managed_fields().trimmed(trim)
 }
 
 pub(super) fn service(service: &mut Service) {

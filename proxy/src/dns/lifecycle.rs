@@ -172,7 +172,7 @@ impl DnsService {
         let restore = move || {
             if let Some(Snapshot { services, slices, nodes, custom }) = Snapshot::read(&directory)? {
                 let (custom, _) = CustomConfig::parse(custom, &resolver.zone, &addresses);
-                resolver.restore(Cluster::of_with(Detail::Compact, services, slices, nodes, vec![]), custom);
+                resolver.restore(Cluster::of(services, slices, nodes, vec![]), custom);
             }
             Ok(())
         };

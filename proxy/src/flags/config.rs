@@ -29,14 +29,13 @@ pub struct ConfigError {
 pub(super) fn apply(
     path: &Path,
     flags: &mut Flags,
-    features: &mut FeatureArgs,
     is_given: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<String>, ConfigError> {
     let mut read = || -> Result<_, Box<dyn std::error::Error + Send + Sync>> {
         let mut file = ConfigFile { settings: BTreeMap::new(), warnings: Vec::new(), is_given };
         file.parse(&std::fs::read(path)?)?;
         file.set_flags(flags)?;
-        file.set_features(features);
+        file.set_features(&mut flags.host.features);
         file.warnings.extend(unsupported::defaults(&file.settings, flags));
         file.warnings
             .extend(file.settings.iter().filter_map(|(name, value)| unsupported::warning(name, value)));
@@ -192,8 +191,12 @@ mod tests {
             logging: {flushFrequency: 0, options: {json: {infoBufferSize: '0'}}, verbosity: 0}\n";
         let defaults = "configSyncPeriod: 900s\nmode: iptables\noomScoreAdj: -999\nclientConnection: {qps: 5.0}\n\
             iptables: {masqueradeBit: 14, syncPeriod: 30s}\nconntrack: {tcpCloseWaitTimeout: 1h0m0s}\n";
-        let as_kube_proxy =
-            ["--pod-network=none", "--api-protocol=rest", "--hold-load-balancer-addresses=false"];
+        let as_kube_proxy = [
+            "--pod-network=none",
+            "--api-protocol=rest",
+            "--hold-load-balancer-addresses=false",
+            "--manage-firewall=false",
+        ];
         let (plain, _) = Flags::load([&["windlass-proxy", OPS][..], &as_kube_proxy].concat()).unwrap();
         for settings in [unset, defaults] {
             let (flags, warnings) = load(settings, &[OPS]).unwrap();

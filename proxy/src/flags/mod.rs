@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{ArgAction, Args, Command, CommandFactory, FromArgMatches, Parser};
+use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
 use client::kubeconfig::{KubeconfigArgs, ProtocolArg};
 use ipnet::IpNet;
 use process::OpsArgs;
@@ -24,7 +24,7 @@ use crate::pods::PodNetwork;
 use crate::reserved::ReservedArgs;
 
 /// The port of `/healthz`, as kube-proxy's.
-pub const OPS_PORT: u16 = defaults::port::PROXY_OPS;
+pub(crate) const OPS_PORT: u16 = defaults::port::PROXY_OPS;
 /// The default port of `--metrics-bind-address`.
 const METRICS_PORT: u16 = 10249;
 
@@ -92,6 +92,12 @@ pub struct Flags {
     /// Additional address for health and metrics, over plain HTTP without authentication (kube-proxy's port 10249).
     #[arg(long, value_name = "IP[:PORT]", value_parser = |text: &str| crate::address::parse(text, METRICS_PORT))]
     pub metrics_bind_address: Option<SocketAddr>,
+    /// The addresses and ports that Services may not use.
+    #[command(flatten)]
+    pub reserved: ReservedArgs,
+    /// The host's firewall, kernel and devices.
+    #[command(flatten)]
+    pub host: HostArgs,
     /// Logging.
     #[command(flatten)]
     pub log: LogArgs,
@@ -103,29 +109,12 @@ impl Flags {
     pub fn load(
         arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Self, Vec<String>), ConfigError> {
-        Self::load_with_reserved(arguments).map(|(flags, _, warnings)| (flags, warnings))
-    }
-
-    /// Like [`Flags::load`], and also returns the flags that reserve addresses and ports.
-    pub fn load_with_reserved(
-        arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> Result<(Self, ReservedArgs, Vec<String>), ConfigError> {
-        Self::load_all(arguments).map(|(flags, reserved, _, warnings)| (flags, reserved, warnings))
-    }
-
-    /// Like [`Flags::load_with_reserved`], and also returns the flags about the host.
-    pub fn load_all(
-        arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> Result<(Self, ReservedArgs, HostArgs, Vec<String>), ConfigError> {
-        let more = HostArgs::augment_args(ReservedArgs::augment_args(Command::new("more")));
-        let more = more.get_arguments().map(|flag| flag.clone().display_order(100));
-        let command = Self::command().args(more);
+        let command = Self::command();
         let matches = command.clone().get_matches_from(arguments);
         process::zpages::init("kube-proxy", &["/proxyMode"], &command, &matches);
-        let reserved = ReservedArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        let mut host = HostArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let mut flags = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        let Some(path) = flags.config.clone() else { return Ok((flags, reserved, host, Vec::new())) };
+        let Some(path) = flags.config.clone() else { return Ok((flags, Vec::new())) };
+
         let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
         if !is_given("pod_network") {
             flags.pod_network = PodNetwork::None;
@@ -134,8 +123,8 @@ impl Flags {
             flags.api.api_protocol = ProtocolArg::Rest;
         }
         flags.hold_load_balancer_addresses &= is_given("hold_load_balancer_addresses");
-        host.manage_firewall &= is_given("manage_firewall");
-        let warnings = config::apply(&path, &mut flags, &mut host.features, &is_given)?;
-        Ok((flags, reserved, host, warnings))
+        flags.host.manage_firewall &= is_given("manage_firewall");
+        let warnings = config::apply(&path, &mut flags, &is_given)?;
+        Ok((flags, warnings))
     }
 }

@@ -39,8 +39,6 @@ pub(super) struct RenderContext<'a> {
     pub family: Family,
     /// The addresses that this node serves itself (cluster DNS), which no Service may take.
     pub reserved: &'a [SocketAddr],
-    /// Whether `reserved` are served on [`DNS_LISTEN_PORT`].
-    pub translates_dns: bool,
     /// The session affinity timeouts that have a chain.
     pub timeouts: &'a BTreeSet<u32>,
 }
@@ -75,7 +73,7 @@ pub(super) fn render(
     for port in &wanted {
         let mut endpoints = backends.of(port);
         // A connection is translated only once, so an endpoint at cluster DNS needs the final port.
-        let is_dns = |address| context.translates_dns && context.reserved.contains(&address);
+        let is_dns = |address| context.reserved.contains(&address);
         for endpoint in endpoints.iter_mut().filter(|endpoint| is_dns(endpoint.address)) {
             endpoint.address.set_port(DNS_LISTEN_PORT);
         }

@@ -32,8 +32,6 @@ pub use stale::{FrontendDigests, Frontends};
 use self::chains::{Chain, NodePods};
 use self::elements::RenderContext;
 pub(crate) use self::elements::Rendered;
-#[allow(deprecated)]
-pub use crate::compat::{Fronts, KnownFronts, Place};
 use crate::nft::{Element, Family, Owner, Table};
 use crate::problems::Problem;
 
@@ -44,8 +42,6 @@ pub struct Services {
     reserved: Vec<SocketAddr>,
     pods: NodePods,
     draw: Draw,
-    /// Whether `reserved` are served on another port, to which the table translates them.
-    translates_dns: bool,
     /// The session affinity timeouts that have a chain.
     timeouts: BTreeSet<u32>,
 }
@@ -63,17 +59,14 @@ impl Services {
 
     /// A table with the same settings, without any Service's elements or chains.
     pub(crate) fn emptied(&self) -> Self {
-        self.configured(self.draw, self.translates_dns)
+        self.configured(self.draw)
     }
 
-    /// An empty table with other settings.
-    pub(crate) fn configured(&self, draw: Draw, translates_dns: bool) -> Self {
+    /// A table with another `draw`, which has only the translation of cluster DNS.
+    pub(crate) fn configured(&self, draw: Draw) -> Self {
         let family = self.table.family();
-        let mut services =
-            Self { translates_dns, ..Self::with(family, self.reserved.clone(), self.pods, draw) };
-        if translates_dns {
-            services.install(&Owner::new("", "(dns)"), elements::cluster_dns(&self.reserved, family));
-        }
+        let mut services = Self::with(family, self.reserved.clone(), self.pods, draw);
+        services.install(&Owner::new("", "(dns)"), elements::cluster_dns(&self.reserved, family));
         services
     }
 
@@ -83,7 +76,6 @@ impl Services {
             reserved,
             pods,
             draw,
-            translates_dns: false,
             timeouts: BTreeSet::new(),
         }
     }
@@ -109,8 +101,7 @@ impl Services {
         local_node: &LocalNode,
     ) -> Rendered {
         let (family, reserved, timeouts) = (self.table.family(), &self.reserved, &self.timeouts);
-        let context =
-            RenderContext { local_node, family, reserved, timeouts, translates_dns: self.translates_dns };
+        let context = RenderContext { local_node, family, reserved, timeouts };
         elements::render(service, exposure, slices, &context)
     }
 

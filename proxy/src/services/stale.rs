@@ -109,7 +109,7 @@ impl Frontends {
         Some(format!("add element {map} {{ {entries} }}\ndelete element {map} {{ {keys} }}\n"))
     }
 
-    pub(crate) fn stale_entries<'a>(&self, listing: &'a str) -> Vec<(&'a str, &'a str)> {
+    fn stale_entries<'a>(&self, listing: &'a str) -> Vec<(&'a str, &'a str)> {
         let Some((_, elements)) = listing.split_once("elements = {") else { return Vec::new() };
         let elements = elements.split('}').next().unwrap_or_default().split(',');
         let stale = elements.filter_map(|element| {
@@ -184,7 +184,6 @@ mod tests {
             elements = { 10.0.0.1 . 10.96.0.20 . tcp . 80 timeout 10s expires 8s968ms : 10.244.1.5 . 8080,\n\t\t\t     \
             10.0.0.2 . 10.96.0.20 . tcp . 80 timeout 10s expires 8s968ms : 10.244.1.6 . 8080,\n\t\t\t     \
             10.0.0.2 . 10.96.0.21 . tcp . 80 expires 8s968ms : 10.244.1.6 . 8080 }\n\t}\n}\n";
-        assert_eq!(frontends.stale_affinity(listing), ["10.0.0.2 . 10.96.0.20 . tcp . 80"]);
         assert_eq!(
             frontends.affinity_deletion("m", listing).unwrap(),
             "add element m { 10.0.0.2 . 10.96.0.20 . tcp . 80 : 10.244.1.6 . 8080 }\n\

@@ -31,7 +31,7 @@ impl AddressReconciler {
         if !host.config.holds_addresses {
             return;
         }
-        let mut snapshot = host.config.state_directory.as_deref().map(Snapshot::read).unwrap_or_default();
+        let mut snapshot = Snapshot::read(&host.config.state_directory);
         // The file may outlive the rules, without which an address that is taken over serves nothing.
         if !snapshot.ranks.is_empty() && !tables.has_services_table() {
             snapshot.ranks.clear();
@@ -116,7 +116,7 @@ impl AddressReconciler {
 
     /// Saves the ranks and subnets if they changed, or if the last attempt failed.
     fn save_ranks(&mut self, host: &Host, snapshot: Snapshot) {
-        let Some(directory) = &host.config.state_directory else { return };
+        let directory = &host.config.state_directory;
         if self.saved_ranks.as_ref() == Some(&snapshot) {
             return;
         }

@@ -23,7 +23,7 @@ use self::addresses::AddressReconciler;
 use self::routes::RouteReconciler;
 use self::stale_entries::FlowReconciler;
 use self::tables::TableReconciler;
-use crate::cluster::{Batch, Cluster};
+use crate::cluster::{Batch, Cluster, NOT_SYNCED};
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
@@ -32,9 +32,7 @@ use crate::problems::Kind;
 use crate::services::Draw;
 use crate::{firewall, sysctl};
 
-pub(crate) use self::config::Config;
-pub use self::config::Settings;
-pub use crate::cluster::NOT_SYNCED;
+pub use self::config::Config;
 
 /// The interval of the check for drift in the kernel's state.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
@@ -72,10 +70,10 @@ struct Host {
 
 impl NodeNetwork {
     /// Opens the kernel's interfaces in the current network namespace.
-    pub(crate) fn new(config: Config, drain: &Drain) -> Result<Self, NftError> {
+    pub fn new(config: Config, drain: &Drain) -> Result<Self, NftError> {
         let socket =
             Socket::route().map_err(|error| NftError::Missing(format!("no route socket: {error}")))?;
-        config.cni_check.iter().for_each(Check::pass);
+        config.cni_check.pass();
         Ok(Self {
             tables: TableReconciler::new(&config, Arc::new(Kernel::open()?.into())),
             host: Host { nodes: Nodes::of(&[], &config.node), config, socket, drain: drain.clone() },
@@ -87,15 +85,6 @@ impl NodeNetwork {
             ready_for_pods: false,
             needs_retry: false,
         })
-    }
-
-    /// Changes a setting. The tables' form is fixed by the first sync.
-    pub(crate) fn reconfigured(mut self, change: impl FnOnce(&mut Config)) -> Self {
-        change(&mut self.host.config);
-        if self.first_sync.is_none() {
-            self.tables = TableReconciler::new(&self.host.config, self.tables.kernel);
-        }
-        self
     }
 
     /// Syncs until the drain. Rules, routes and addresses stay afterwards, so traffic keeps flowing.
@@ -150,9 +139,8 @@ impl NodeNetwork {
             let probe = fallback::run(self.routes.probes.subscribe(), self.routes.paths.clone());
             self.host.drain.spawn_until_drain("direct-routes", probe);
         }
-        if let Some(mode) = self.host.config.firewall.clone() {
-            self.host.drain.spawn_until_drain("firewall", firewall::run(self.accepted.subscribe(), mode));
-        }
+        let firewall = firewall::run(self.accepted.subscribe(), self.host.config.firewall.clone());
+        self.host.drain.spawn_until_drain("firewall", firewall);
     }
 
     /// Marks the kernel's rules as unknown after an error, so that the next sync replaces them.
@@ -167,7 +155,7 @@ impl NodeNetwork {
         if is_first {
             self.tables.rules.reserve(self.host.config.reserved.clone());
             let draw = Draw::supported(&mut self.tables.kernel.lock());
-            self.tables.rules.configure(draw, self.host.config.translates_dns);
+            self.tables.rules.configure(draw);
             self.routes.adopt(&mut self.host);
         }
 
@@ -292,7 +280,7 @@ impl NodeNetwork {
             Ok(()) if self.needs_retry && !nodes => {}
             Ok(()) => {
                 self.needs_retry = false;
-                self.host.config.routes_check.iter().for_each(Check::pass);
+                self.host.config.routes_check.pass();
             }
         }
     }
@@ -317,11 +305,11 @@ impl NodeNetwork {
         let error = process::error_chain(error);
         warn!(%error, "cannot apply all routes, tunnels, addresses and the CNI configuration; retrying");
         self.needs_retry = true;
-        match &self.host.config.routes_check {
-            // With `--pod-network=direct`, routers carry the traffic that has no direct route.
-            Some(check) if self.host.config.pod_network == PodNetwork::Direct => check.pass(),
-            Some(check) => check.fail(error),
-            None => {}
+        // With `--pod-network=direct`, routers carry the traffic that has no direct route.
+        if self.host.config.pod_network == PodNetwork::Direct {
+            self.host.config.routes_check.pass();
+        } else {
+            self.host.config.routes_check.fail(error);
         }
     }
 }

@@ -97,10 +97,10 @@ impl RouteReconciler {
         if nodes.own_ranges().iter().chain(&config.cluster_ranges).any(|range| range.addr().is_ipv6()) {
             sysctl::forward_ipv6();
         }
-        if let Some(check) = config.cni_check.as_ref().filter(|_| config.pod_network != PodNetwork::None) {
+        if config.pod_network != PodNetwork::None {
             match cni::overriding_file(&config.cni_directory) {
-                None => check.pass(),
-                Some(file) => check.fail(format!(
+                None => config.cni_check.pass(),
+                Some(file) => config.cni_check.fail(format!(
                     "the runtime attaches pods with {}, which sorts before the proxy's file; move it out of that \
                      directory and recreate this node's pods, or set --pod-network=none to keep that network",
                     file.display()

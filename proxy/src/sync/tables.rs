@@ -97,7 +97,7 @@ impl TableReconciler {
         let applied = tokio::task::spawn_blocking(move || kernel.lock().apply(&transaction)).await;
         applied.unwrap_or_else(|error| Err(NftError::Refused(error.to_string())))?;
         self.open_links = links.or(self.open_links.take());
-        if std::mem::take(&mut self.has_untranslated_dns) && host.config.translates_dns {
+        if std::mem::take(&mut self.has_untranslated_dns) {
             // A client that keeps its UDP socket would otherwise stay with port 53, where the proxy does not listen.
             let dns = host.config.dns.clone();
             let is_stale =

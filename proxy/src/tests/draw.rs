@@ -37,7 +37,7 @@ fn reached_in_new_namespace(draw: Draw) -> BTreeSet<String> {
         "endpoints": ENDPOINTS.map(|address| json!({"addresses": [address]})),
     });
     let mut rules = rules();
-    rules.configure(draw, false);
+    rules.configure(draw);
     update(&mut rules, &cluster(&[service, slice]));
     Kernel::open().unwrap().apply(&rules.take_changes()).unwrap();
 

@@ -7,7 +7,7 @@ use clap::Parser;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Detail};
+use crate::cluster::Cluster;
 use crate::nft::NftError;
 use crate::pods::Nodes;
 use crate::reserved::ReservedArgs;
@@ -34,8 +34,7 @@ pub(crate) fn cluster(objects: &[Value]) -> Cluster {
         node("there", 2020, "10.244.2.0/24", &["10.0.0.2"]),
     ];
     let nodes = [of_kind(&own, "Node"), of_kind(objects, "Node")].concat();
-    Cluster::of_with(
-        Detail::Compact,
+    Cluster::of(
         of_kind(objects, "Service"),
         of_kind(objects, "EndpointSlice"),
         nodes,

@@ -1,7 +1,7 @@
 //! Tests from objects to rules and events.
 
 mod draw;
+mod election;
 mod extreme;
 pub(crate) mod guards;
 mod memory;
-mod mixed_releases;

@@ -1,7 +1,7 @@
 //! Clusters written as YAML.
 
 use serde_json::Value;
-use windlass_proxy::cluster::{Cluster, Detail};
+use windlass_proxy::cluster::Cluster;
 
 /// Two nodes: "here" is ours.
 const NODES: &str = "
@@ -43,8 +43,7 @@ pub(crate) fn cluster_of(text: &str) -> Cluster {
             other => panic!("no place for a {other}"),
         }
     }
-    Cluster::of_with(Detail::Compact, services, slices, nodes, pods)
-        .with_policies(policies, peers, namespaces)
+    Cluster::of(services, slices, nodes, pods).with_policies(policies, peers, namespaces)
 }
 
 fn object<K: serde::de::DeserializeOwned>(mut document: Value) -> K {

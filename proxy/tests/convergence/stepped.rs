@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use process::Drain;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
-use windlass_proxy::cluster::{Cluster, Detail};
+use windlass_proxy::cluster::Cluster;
 use windlass_proxy::sync::NodeNetwork;
 
 use super::api::MemoryApi;
@@ -35,9 +35,8 @@ impl<'a> SteppedProxy<'a> {
             .max_blocking_threads(1)
             .build()
             .unwrap();
-        let cluster = runtime.block_on(async {
-            Cluster::watch_with(Detail::Compact, &Client::over(api.clone()).unwrap(), "here", &Drain::new())
-        });
+        let cluster = runtime
+            .block_on(async { Cluster::watch(&Client::over(api.clone()).unwrap(), "here", &Drain::new()) });
 
         let mut proxy = Self { lab, network: lab.network(), cluster, runtime };
         proxy.settle();

@@ -69,8 +69,9 @@ fn cluster_dns_and_a_wildcard_listener_both_work_whichever_starts_first() {
         assert_eq!(resolve(&lab, "a", "10.96.0.53:53", KUBE_DNS, RecordType::A), "10.96.0.10");
         assert_eq!(resolve(&lab, "out", "10.0.0.1:53", KUBE_DNS, RecordType::A), "192.0.2.53");
     };
-    // As an earlier release leaves a node: the address is local, and flows to its port 53 are not translated.
+    // Without the services table, the address is still local, and flows to its port 53 are not translated.
     lab.sync(&mut lab.network(), &cluster(""), &METRICS);
+    assert_eq!(lab.output("nft delete table ip windlass-services && echo done"), "done\n");
     let first = dnsmasq(&lab);
     assert_eq!(resolve_on_kept_socket(), "192.0.2.53");
     let daemon = start();

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
+use process::{Drain, Health};
 use windlass_proxy::cluster::Cluster;
+use windlass_proxy::flags::Flags;
 use windlass_proxy::metrics::Metrics;
 use windlass_proxy::nft::NftError;
-use windlass_proxy::sync::{NodeNetwork, Settings};
+use windlass_proxy::sync::{Config, NodeNetwork};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -149,15 +151,24 @@ impl Lab {
 
     /// Opens the proxy's `NodeNetwork` on the node.
     pub(crate) fn network(&self) -> NodeNetwork {
-        let settings = Settings {
-            node: "here".into(),
-            cluster_ranges: vec!["10.244.0.0/16".parse().unwrap()],
-            dns: vec!["10.96.0.10:53".parse().unwrap()],
-            cni_folder: self.state.path().join("net.d"),
-            cni_state: self.state.path().join("addresses"),
-        };
-        self.within("node", || NodeNetwork::open(settings, &process::Drain::new()).unwrap())
-            .with_cni_cache(self.state.path())
+        let directory = self.directory().display();
+        let flags = format!(
+            "--cluster-cidr=10.244.0.0/16 --cluster-dns=10.96.0.10 --cni-conf-dir={directory}/net.d \
+             --cni-state-dir={directory}/addresses --dns-state-dir={directory}"
+        );
+        self.network_on("node", "here", &flags)
+    }
+
+    /// Opens the `NodeNetwork` of the Node `node` in a namespace, as the daemon does with these flags.
+    pub(crate) fn network_on(&self, namespace: &str, node: &str, flags: &str) -> NodeNetwork {
+        // The size of the conntrack table is the whole machine's.
+        let arguments = format!(
+            "windlass-proxy --conntrack-max-per-core=0 --cni-cache-dir={} {flags}",
+            self.directory().display()
+        );
+        let (flags, _) = Flags::load(arguments.split_whitespace()).unwrap();
+        let config = Config::new(&flags, node.to_owned(), &Health::new(), None);
+        self.within(namespace, || NodeNetwork::new(config, &Drain::new()).unwrap())
     }
 
     /// Runs one sync, which must succeed.

@@ -75,7 +75,7 @@ fn a_peer_that_responds_to_no_probe_keeps_its_direct_route() {
         site.lab.output_in("n2", &format!("echo {value} > /proc/sys/net/ipv4/icmp_echo_ignore_all"));
     };
     ignore_pings(1);
-    // With direct routes only, a proxy sends no hellos, like one of an earlier release.
+    // With direct routes only, a proxy sends no hellos.
     let (daemon, _peer) = (start(&site, "n1", ""), start(&site, "n2", "--pod-network=direct"));
     daemon.wait_until("it has a tunnel on standby", || site.mtu("n1", "windlass-vx4").is_some());
     site.start("p1");

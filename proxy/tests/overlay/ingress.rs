@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use nix::unistd::{Uid, setfsuid};
-use windlass_proxy::flags::Flags;
 use windlass_proxy::pods::PodNetwork;
 
 use super::site::{Site, nodes};
@@ -58,8 +57,7 @@ fn call_as_ingress(site: &Site, from: &str, to: &str, seconds: u64) -> Option<St
 #[test]
 fn selectors_admit_the_ingress_and_nothing_else_on_its_node() {
     let mut site = Site::new("ingress", PodNetwork::Auto, 1500);
-    let (_, flags, _) = Flags::load_with_reserved(["proxy", &format!("--ingress-user={USER}")]).unwrap();
-    site.networks[0] = site.open("n1").with_reserved(flags);
+    site.networks[0] = site.open("n1", &format!("--ingress-user={USER}"));
     site.sync(&nodes(ALL, DUAL));
     ["p1", "p2", "p3"].into_iter().for_each(|pod| site.start(pod));
     ["[::]:80", "[::]:22"].into_iter().for_each(|address| site.lab.serve("n1", address, "n1"));

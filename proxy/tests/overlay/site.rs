@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use clap::ValueEnum;
 use serde_json::Value;
 use windlass_proxy::pods::PodNetwork;
-use windlass_proxy::sync::{NodeNetwork, Settings};
+use windlass_proxy::sync::NodeNetwork;
 
 use crate::METRICS;
 use crate::cluster::cluster_of;
@@ -67,22 +68,21 @@ impl Site {
             lab.ip(name, &format!("route add default via fd0{subnet}::1"));
         }
         let mut site = Self { lab, networks: Vec::new() };
-        site.networks = NODES.iter().map(|node| site.open(node).with_pod_network(mode)).collect();
+        let flag = format!("--pod-network={}", mode.to_possible_value().unwrap().get_name());
+        site.networks = NODES.iter().map(|node| site.open(node, &flag)).collect();
         site
     }
 
-    pub(super) fn open(&self, node: &str) -> NodeNetwork {
-        let settings = Settings {
-            node: node.to_owned(),
-            cluster_ranges: ["10.244.0.0/16", "fd44::/16"].map(|one| one.parse().unwrap()).into(),
-            dns: Vec::new(),
-            cni_folder: self.cni_directory(node),
-            cni_state: self.lab.directory().join(format!("{node}-state")),
-        };
-        self.lab.within(node, || {
-            windlass_proxy::sysctl::set();
-            NodeNetwork::open(settings, &process::Drain::new()).unwrap().with_cni_cache(self.lab.directory())
-        })
+    /// Opens a node's `NodeNetwork`, with further flags.
+    pub(super) fn open(&self, node: &str, flags: &str) -> NodeNetwork {
+        let directory = self.cni_directory(node);
+        let directory = directory.display();
+        let flags = format!(
+            "--cluster-cidr=10.244.0.0/16,fd44::/16 --cni-conf-dir={directory} --cni-state-dir={directory}-state \
+             --dns-state-dir={directory}-dns {flags}"
+        );
+        self.lab.within(node, windlass_proxy::sysctl::set);
+        self.lab.network_on(node, node, &flags)
     }
 
     pub(super) fn cni_directory(&self, node: &str) -> PathBuf {

@@ -150,11 +150,7 @@ impl Mesh {
         let list = ConfigMap { data: Some(entries.collect()), ..ConfigMap::default() };
         let cluster =
             cluster_of(&(nodes(ALL, DUAL) + &service(3, "") + HOST_SERVICE)).with_wireguard_peers(list);
-        let mut network = self
-            .site
-            .open(node)
-            .with_pod_network(PodNetwork::Wireguard)
-            .with_wireguard_key_file("/run/key".into());
+        let mut network = self.site.open(node, "--pod-network=wireguard --wireguard-key-file=/run/key");
         self.on(node, || block_on(network.sync(&cluster, &METRICS))).unwrap();
     }
 

@@ -181,8 +181,9 @@ fn egress_to_the_own_node_needs_a_rule_at_every_address() {
 fn rules_for_kube_dns_allow_cluster_dns_and_nothing_else_on_the_node() {
     let lab = attached("dns");
     lab.ip("node", "addr add 10.96.0.10/32 dev lo");
-    lab.serve("node", DNS, "dns");
-    lab.serve_udp("node", DNS, "dns");
+    let listener = format!("10.96.0.10:{}", defaults::port::DNS);
+    lab.serve("node", &listener, "dns");
+    lab.serve_udp("node", &listener, "dns");
     let mut network = lab.network();
     let mut allow = |rule: &str| {
         let namespace = "kind: Namespace\nmetadata: {name: kube-system, labels: {name: system}}";

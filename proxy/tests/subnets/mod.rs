@@ -56,7 +56,7 @@ fn nodes(here: &str, there: &str) -> String {
 #[test]
 fn an_address_follows_its_subnet_to_an_interface_that_comes_and_goes() {
     let lab = Lab::new("vlan");
-    let mut network = lab.network().with_state_directory(lab.directory().to_owned());
+    let mut network = lab.network();
     let cluster = cluster_of(&format!("{OBJECTS}{WEB}"));
     let published = || {
         let file = std::fs::read(lab.directory().join("load-balancer.v1.json")).unwrap();

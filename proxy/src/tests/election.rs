@@ -1,4 +1,4 @@
-//! Generated upgrades and rollbacks, in which proxies of 0.4.0 and of this release elect the holders of addresses.
+//! Generated clusters whose nodes begin and cease to publish their subnets, while each proxy elects for itself.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,8 +22,7 @@ const SUBNETS: [&str; 5] =
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stage {
-    Earlier,
-    /// The proxy is upgraded, and the agent is not, or has yet to reach the API server.
+    /// The node has no agent, or that has yet to reach the API server.
     Unpublished,
     Published,
 }
@@ -47,12 +46,13 @@ fn each_address_has_one_holder_at_every_step_and_ends_on_its_subnet() {
         let mut hosts = Vec::from_iter((0..random.random_range(1..=12)).map(|number| host(random, number)));
         let services = Vec::from_iter((0..10).map(|number| service(random, number, &hosts)));
         let before = holders(&hosts, &services, seed);
+        assert_eq!(before, Vec::from_iter(services.iter().map(|service| highest_hash(&hosts, service))));
 
-        for target in [Stage::Published, Stage::Earlier] {
+        for target in [Stage::Published, Stage::Unpublished] {
             for _ in 0..STEPS {
                 let index = random.random_range(0..hosts.len());
                 hosts[index].stage =
-                    [Stage::Earlier, Stage::Unpublished, Stage::Published, target][random.random_range(0..4)];
+                    [Stage::Unpublished, Stage::Published, target][random.random_range(0..3)];
                 hosts[index].is_ready = index == 0 || random.random_bool(0.9);
                 holders(&hosts, &services, seed);
             }
@@ -66,7 +66,7 @@ fn each_address_has_one_holder_at_every_step_and_ends_on_its_subnet() {
                     pool(&hosts, service).into_iter().filter(|host| is_on_subnet(host, service)),
                 );
                 let is_local = |name: &String| local.iter().any(|host| host.name == *name);
-                if target == Stage::Earlier || local.is_empty() || is_local(before) {
+                if target == Stage::Unpublished || local.is_empty() || is_local(before) {
                     assert_eq!(after, before, "seed {seed}: {service:?} has moved without need");
                 } else {
                     assert!(is_local(after), "seed {seed}: {after} holds {service:?} outside its subnet");
@@ -80,7 +80,7 @@ fn host(random: &mut StdRng, number: usize) -> Host {
     let subnets =
         SUBNETS[..4].iter().filter(|_| random.random_bool(0.4)).map(|text| text.parse().unwrap()).collect();
     let name = format!("node{number}-{}", random.random::<u16>());
-    Host { name, stage: Stage::Earlier, is_ready: true, is_excluded: random.random_bool(0.15), subnets }
+    Host { name, stage: Stage::Unpublished, is_ready: true, is_excluded: random.random_bool(0.15), subnets }
 }
 
 fn service(random: &mut StdRng, number: usize, hosts: &[Host]) -> Service {
@@ -94,7 +94,7 @@ fn is_on_subnet(host: &Host, (address, _): &Service) -> bool {
     host.subnets.iter().any(|subnet| subnet.contains(address))
 }
 
-/// The nodes among which 0.4.0 elects.
+/// The nodes that may hold a Service's address.
 fn pool<'a>(hosts: &'a [Host], (_, endpoints): &Service) -> Vec<&'a Host> {
     let narrow = |all: Vec<&'a Host>, fits: &dyn Fn(&Host) -> bool| {
         let fitting = Vec::from_iter(all.iter().copied().filter(|host| fits(host)));
@@ -104,8 +104,8 @@ fn pool<'a>(hosts: &'a [Host], (_, endpoints): &Service) -> Vec<&'a Host> {
     narrow(included, &|host| endpoints.as_ref().is_none_or(|nodes| nodes.contains(&host.name)))
 }
 
-/// The election of 0.4.0, which must not follow changes of this crate.
-fn earlier_holder<'a>(hosts: &'a [Host], service: &Service) -> &'a str {
+/// The holder without subnets. Proxies of two releases must agree on it, so this must not follow changes of the crate.
+fn highest_hash<'a>(hosts: &'a [Host], service: &Service) -> &'a str {
     let order = |host: &&'a Host| {
         let hash = process::fnv::hash64(format!("{} {}", service.0, host.name).as_bytes());
         let mixed = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
@@ -124,10 +124,6 @@ fn holders(hosts: &[Host], services: &[Service], seed: u64) -> Vec<String> {
         let nodes = Nodes::of(&objects, &host.name);
         let (held, ranks) = (balancers.held_by(&host.name, &nodes), balancers.ranks(&host.name, &nodes));
         for (service, holders) in services.iter().zip(&mut holders) {
-            if host.stage == Stage::Earlier {
-                holders.extend((earlier_holder(hosts, service) == host.name).then(|| host.name.clone()));
-                continue;
-            }
             let is_holder = held.contains(&service.0);
             holders.extend(is_holder.then(|| host.name.clone()));
 
