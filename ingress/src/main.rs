@@ -43,8 +43,6 @@ struct Flags {
     #[command(flatten)]
     serve: serve::Options,
     #[command(flatten)]
-    features: serve::Features,
-    #[command(flatten)]
     leader: LeaderArgs,
     #[command(flatten)]
     ops: OpsArgs,
@@ -82,8 +80,7 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
     flags.ops.serve(OPS_ADDRESS, health, &drain).await?;
     let (client, lease) = (flags.api.client("windlass-ingress")?, flags.leader.options(routes::LEASE)?);
     let (registry, access_log) = (prometheus::default_registry(), Box::new(std::io::stdout()));
-    let server =
-        serve::Server::start_with_features(flags.serve, flags.features, registry, access_log, &serving)?;
+    let server = serve::Server::start(flags.serve, registry, access_log, &serving)?;
     routes::start(flags.routes, &client, lease, &server, synced, &drain)?;
     drain.until_signal(DRAIN_TIMEOUT).await?;
     serving.begin();

@@ -73,7 +73,7 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     let closing = port.closing.child_token();
     let (shared, activity) = (worker.shared.clone(), Arc::new(Activity::new()));
     let mut balancer_port = None;
-    if shared.features.proxy_protocol_from.iter().any(|network| network.contains(&peer.ip().to_canonical())) {
+    if shared.options.proxy_protocol_from.iter().any(|network| network.contains(&peer.ip().to_canonical())) {
         let header = timeout(shared.options.header_timeout, proxy_protocol::read(&mut stream)).await;
         match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(Some((client, port))) => (peer, balancer_port) = (client, Some(port)),

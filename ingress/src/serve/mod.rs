@@ -58,7 +58,7 @@ use tracing::{info, warn};
 use self::accept::{BoundPort, Dispatcher};
 use self::access_log::AccessLog;
 use self::metrics::Metrics;
-pub use self::options::{Features, Options};
+pub use self::options::Options;
 use self::outcomes::Outcomes;
 use self::workers::{Shared, Workers};
 use crate::table::{Listener, Source, Table};
@@ -99,25 +99,8 @@ struct State {
 
 impl Server {
     /// Serves an empty table until `drain` begins, then lets requests finish within `--drain-timeout`.
-    /// Metrics go to the process's registry, so this succeeds once; the access log goes to standard output.
-    pub fn start(options: Options, drain: &Drain) -> io::Result<Self> {
-        Self::start_with(options, prometheus::default_registry(), Box::new(io::stdout()), drain)
-    }
-
-    /// Like [`Server::start`], with another registry and access log.
-    pub fn start_with(
+    pub fn start(
         options: Options,
-        registry: &Registry,
-        access_log: Box<dyn Write + Send>,
-        drain: &Drain,
-    ) -> io::Result<Self> {
-        Self::start_with_features(options, Features::default(), registry, access_log, drain)
-    }
-
-    /// Like [`Server::start_with`], with optional features.
-    pub fn start_with_features(
-        options: Options,
-        features: Features,
         registry: &Registry,
         access_log: Box<dyn Write + Send>,
         drain: &Drain,
@@ -128,7 +111,6 @@ impl Server {
             connection_permits: Arc::new(Semaphore::new(options.max_connections as usize)),
             shared: Arc::new(Shared {
                 options,
-                features,
                 metrics,
                 outcomes: Outcomes::default(),
                 log: log.transpose()?,

@@ -73,12 +73,6 @@ pub struct Options {
     /// How long requests in flight may take to finish when their port closes or the process shuts down.
     #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = timeout)]
     pub drain_timeout: Duration,
-}
-
-/// The optional features of the data plane. [`Options`] is exhaustive, so new flags go here.
-#[derive(Args, Clone, Debug, Default)]
-#[group(skip)]
-pub struct Features {
     /// CIDRs of load balancers whose connections start with a PROXY protocol header, version 1 or 2.
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = Networks::parse_one)]
     pub proxy_protocol_from: Vec<IpNet>,

@@ -259,7 +259,7 @@ async fn forward(
         let cookie = balance::session_cookie(affinity, upstream, endpoint, is_https, jiff::Timestamp::now());
         effects.response_headers.extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
     }
-    let gzip = client.worker.shared.features.gzip.then(|| Gzip::negotiate(request, &mut response)).flatten();
+    let gzip = client.worker.shared.options.gzip.then(|| Gzip::negotiate(request, &mut response)).flatten();
     Ok((response.map(|incoming| Content::Backend(incoming, deadline, gzip)), lease))
 }
 

@@ -8,7 +8,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::access_log::AccessLog;
 use super::metrics::Metrics;
-use super::options::{Features, Options};
+use super::options::Options;
 use super::outcomes::Outcomes;
 use super::pool::Pool;
 
@@ -19,7 +19,6 @@ const MAX_DEFAULT_THREADS: usize = 8;
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) options: Options,
-    pub(super) features: Features,
     pub(super) metrics: Metrics,
     pub(super) outcomes: Outcomes,
     pub(super) log: Option<AccessLog>,

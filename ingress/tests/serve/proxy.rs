@@ -66,7 +66,7 @@ impl Proxy {
         };
         change(&mut options);
         let (drain, registry, log) = (Drain::new(), Registry::new(), Log::default());
-        let server = Server::start_with(options, &registry, Box::new(log.clone()), &drain).unwrap();
+        let server = Server::start(options, &registry, Box::new(log.clone()), &drain).unwrap();
         Self { server, drain, ip, registry, log }
     }
 

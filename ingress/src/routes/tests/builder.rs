@@ -76,7 +76,7 @@ fn start(role: Role, api_server: Arc<ApiServer>) -> (Controller, Builder) {
         shared: Arc::default(),
         occupancy: Arc::default(),
         client: Client::over(api_server).unwrap(),
-        server: Server::start_with(Options::default(), &Default::default(), log, &drain).unwrap(),
+        server: Server::start(Options::default(), &Default::default(), log, &drain).unwrap(),
         drain,
     };
     controller.shared.state.lock().cluster.role = role;

@@ -34,7 +34,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::routes::objects::referenced::{Content, Referent};
-use crate::serve::{Features, Options, PortStatus, Server};
+use crate::serve::{Options, PortStatus, Server};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -75,9 +75,9 @@ impl Site {
         Self::with(Fixture::new(), |_| {}).await
     }
 
-    async fn with(fixture: Fixture, change: impl FnOnce(&mut Features)) -> Self {
+    async fn with(fixture: Fixture, change: impl FnOnce(&mut Options)) -> Self {
         let (bind_address, worker_threads) = (Some([127, 0, 0, 1].into()), Some(1));
-        let options = Options {
+        let mut options = Options {
             bind_address,
             worker_threads,
             connect_timeout: HOUR,
@@ -85,16 +85,9 @@ impl Site {
             backend_timeout: HOUR,
             ..Options::default()
         };
-        let mut features = Features::default();
-        change(&mut features);
-        let server = Server::start_with_features(
-            options,
-            features,
-            &Default::default(),
-            Box::new(std::io::sink()),
-            &Drain::new(),
-        )
-        .unwrap();
+        change(&mut options);
+        let server =
+            Server::start(options, &Default::default(), Box::new(std::io::sink()), &Drain::new()).unwrap();
         let mut site = Self { fixture, server, log: Default::default(), port: 80, preamble: "" };
         for name in ["a", "b", "auth"] {
             site.backend(name, name, None).await;
