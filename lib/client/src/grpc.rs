@@ -1,10 +1,8 @@
 //! The `windlass.v1` protocol.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::StreamExt;
-use parking_lot::Mutex;
 use proto::windlass as pb;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
@@ -22,14 +20,11 @@ use crate::{
 
 /// The largest message: an object at upstream's limit, or a part of a list.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// How long no batch follows one that was rejected. A server without batches audits each as a forbidden request.
-const BATCH_PAUSE: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Grpc {
     calls: pb::api_client::ApiClient<Resending>,
     batches: pb::batch_client::BatchClient<Resending>,
-    batch_rejected_at: Arc<Mutex<Option<Instant>>>,
     credentials: Credentials,
     metrics: RequestMetrics,
 }
@@ -64,7 +59,6 @@ impl Grpc {
         Ok(Self {
             calls,
             batches,
-            batch_rejected_at: Arc::default(),
             credentials: config.credentials.clone(),
             metrics: RequestMetrics::new(&config.server),
         })
@@ -187,10 +181,6 @@ impl Grpc {
     }
 
     pub(crate) async fn create_batch(&self, target: &Target, objects: &[Raw]) -> BatchResults {
-        if self.batch_rejected_at.lock().is_some_and(|time| time.elapsed() < BATCH_PAUSE) {
-            return None;
-        }
-
         let create = |json: &Raw| pb::WriteRequest {
             target: Some(to_proto(target)),
             json: json.clone(),
@@ -203,11 +193,6 @@ impl Grpc {
             Ok(response) => response.into_inner().results,
             Err(status) => {
                 debug!(%status, "cannot create a batch; sending single requests");
-                let is_outage = matches!(
-                    status.code(),
-                    Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
-                );
-                *self.batch_rejected_at.lock() = (!is_outage).then(Instant::now);
                 return None;
             }
         };
@@ -270,6 +255,7 @@ fn from_status(status: tonic::Status) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use pb::batch_server::{Batch, BatchServer};
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
@@ -309,22 +295,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batches_pause_after_a_rejection() {
-        for code in [Code::PermissionDenied, Code::Unimplemented] {
+    async fn a_failed_batch_is_left_to_single_requests_and_the_next_is_tried() {
+        for code in [Code::PermissionDenied, Code::Unavailable] {
             let client = connect(code);
-            assert_eq!(batch_size(&client).await, None, "{code}");
-            assert_eq!(batch_size(&client).await, None, "{code}");
 
-            *client.batch_rejected_at.lock().as_mut().unwrap() -= BATCH_PAUSE;
+            assert_eq!(batch_size(&client).await, None, "{code}");
             assert_eq!(batch_size(&client).await, Some(2), "{code}");
         }
-    }
-
-    #[tokio::test]
-    async fn batches_do_not_pause_after_an_outage() {
-        let client = connect(Code::Unavailable);
-
-        assert_eq!(batch_size(&client).await, None);
-        assert_eq!(batch_size(&client).await, Some(2));
     }
 }

@@ -32,7 +32,6 @@ struct Streak<'a> {
 
 /// Adds each streak to the cause that explains it, or as a cause of its own. The other failures become notes.
 pub(super) fn add(facts: &Facts, route: &Value, failures: &[Value], causes: &mut Vec<Cause>) {
-    // The ingress of 0.4.0 reports only streaks.
     let (history, streaks): (Vec<&Value>, Vec<&Value>) =
         failures.iter().partition(|entry| entry.has("recent"));
     let history = history.into_iter().take(MAX_HISTORY).map(|entry| &entry["recent"]);

@@ -105,7 +105,7 @@ cases:
 - {name: a certificate that may not be read, is: Unknown, forbidden: [Secret], objects: [{id: Ingress.networking.k8s.io/i, spec: {tls: [{secretName: t}]}, status: *address}]}
 - name: errors beside requests that succeed
   is: Healthy
-  report: {isBuiltIn: true, ingress: {isComplete: true, readyReplicas: 1, failures: [{time: "1970-01-01T00:00:00Z", recent: &errors {time: 5 ago, lastSuccess: 2 ago, count: 20, status: 500, request: GET /cart, backend: "ns/s:80", endpoint: "10.244.1.5:8080"}}]}}
+  report: {isBuiltIn: true, ingress: {isComplete: true, readyReplicas: 1, failures: [{recent: &errors {time: 5 ago, lastSuccess: 2 ago, count: 20, status: 500, request: GET /cart, backend: "ns/s:80", endpoint: "10.244.1.5:8080"}}]}}
   shows: ["some requests to service/s got 500", "20 in all; 5s ago, GET /cart got 500", pod/p got]
   objects: *routed
 - name: a streak is not noted again

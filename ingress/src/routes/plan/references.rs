@@ -74,7 +74,7 @@ impl References {
         referent: &Referent,
     ) -> Result<Arc<Authority>, String> {
         let content = self.get(cluster, namespace, referent.clone(), &["ca.crt", CRL_KEY])?;
-        // A copy for another purpose, as a controller of 0.4.0 makes them, has the CAs without their revocations.
+        // A copy that was made for another purpose has the CAs without their revocations.
         if !cluster.is_fetched(referent) && !content.data.contains_key(CRL_KEY) {
             return Err(format!("{referent} {PENDING}"));
         }

@@ -42,11 +42,7 @@ struct Entry {
 #[serde(untagged)]
 enum Content {
     Streak(Requests),
-    /// The wlctl of 0.4.0 takes every entry for a streak, but skips one whose `time` is before its route was created.
-    History {
-        time: Timestamp,
-        recent: Requests,
-    },
+    History { recent: Requests },
 }
 
 #[derive(Serialize)]
@@ -64,7 +60,7 @@ impl Entry {
         let requests = Requests { backend, last_success, request: last };
         let content = match series {
             Series::Streak => Content::Streak(requests),
-            Series::History => Content::History { time: Timestamp::UNIX_EPOCH, recent: requests },
+            Series::History => Content::History { recent: requests },
         };
         Self { kind: source.kind, name: source.name.clone(), content }
     }
@@ -231,7 +227,7 @@ mod tests {
         assert_eq!(entry(Series::Streak), streak);
 
         let history = entry(Series::History);
-        assert_eq!([&history["time"], &history["recent"]["time"]], ["1970-01-01T00:00:00Z", time]);
+        assert_eq!(history["recent"]["time"], time);
         assert_eq!([&history["name"], &history["backend"]], [&streak["name"], &Value::Null]);
     }
 }

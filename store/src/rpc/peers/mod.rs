@@ -23,7 +23,7 @@ const CHECKPOINT: &str = "/windlass.store.v1.Peer/Checkpoint";
 const PROBE: &str = "/windlass.store.v1.Peer/Probe";
 /// Metadata key of the sender's member ID.
 const SENDER: &str = "x-member-id";
-/// Metadata key of the URL at which the sender can be reached; absent before release 0.3.0.
+/// Metadata key of the URL at which the sender can be reached; absent until it knows its own.
 const SENDER_URL: &str = "x-peer-url";
 /// Metadata key of the sender's cluster ID.
 const CLUSTER: &str = "x-cluster-id";

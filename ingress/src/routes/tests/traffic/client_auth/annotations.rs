@@ -263,7 +263,7 @@ fn a_proxy_trusts_only_a_copy_that_was_made_with_the_revocations() {
     set_ca(&mut controller, secret("app"), &Ca::new("ca").0.pem(), None);
     proxy.change(RawKind::Added, &annotated("web", "/ Prefix a", ON));
 
-    // A controller of 0.4.0 reads only the first of these.
+    // The controller may not yet have seen the annotations that the proxy has.
     for (annotations, expected) in
         [("backend-protocol: HTTPS, proxy-ssl-secret: ca", "403"), (ON, "app/a:80")]
     {
