@@ -1,10 +1,10 @@
 //! Tasks for developers: `cargo xtask --help`.
 
-mod api_check;
 mod binaries;
 mod book;
 mod changelog;
 mod cleanup;
+mod client_example;
 mod command;
 mod conda;
 mod cycles;
@@ -43,8 +43,8 @@ enum Task {
     Ci,
     /// Check module docs, the import graph, the features of `deps`, the changelog, and the manual's links and formats.
     Tidy,
-    /// Compare the public API of every library crate with the last release. Builds cargo-semver-checks once.
-    ApiCheck(api_check::ApiCheckArgs),
+    /// Check that the program in docs/develop/client.md builds as a crate outside the workspace.
+    ClientExample,
     /// Render the manual as HTML, with a sidebar and search. Needs micromamba.
     Book,
     /// Generate docs/reference from the binaries' --help.
@@ -106,7 +106,7 @@ fn main() -> Result<()> {
             cargo(root, "nextest run --workspace --exclude windlass-tests")
         }
         Task::Tidy => tidy::check(root),
-        Task::ApiCheck(args) => api_check::run(root, &args),
+        Task::ClientExample => client_example::run(root),
         Task::Book => book::run(root),
         Task::Reference(args) => reference::run(root, &args),
         Task::Types(args) => types::run(root, &args),

@@ -5,6 +5,8 @@
 //! - `reflector`, `cache`, `store`: list, watch and local copies
 //! - `projection`, `cached`, `interner`: compact forms of objects
 //! - `leader`, `fence`, `standby`, `catch_up`: election and takeover
+//!
+//! Calls take a [`Target`] and options of our own, because kube-core's parameters build only REST requests, and not gRPC's.
 
 pub mod delegation;
 pub mod discovery;

@@ -1,4 +1,6 @@
 //! Netlink messages: a header, a fixed part that depends on the type, then attributes.
+//!
+//! netlink-packet-route would save no code here, and takes as long to compile as k8s-openapi.
 
 /// Builds one message. Everything is in the machine's byte order unless given as bytes.
 #[derive(Clone, Debug)]

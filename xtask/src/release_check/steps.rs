@@ -26,7 +26,7 @@ pub(super) enum Input {
 pub(super) fn all() -> Vec<Step> {
     let step = |name: &str, task: &str, input| Step { name: name.into(), task: task.into(), input };
     let mut steps = vec![
-        step("api", "api-check", Input::Source),
+        step("client-example", "client-example", Input::Source),
         step("simulation/store", "simulate-store", Input::Source),
         step("simulation/controllers", "simulate", Input::Source),
         step("extremes/components", "extremes", Input::Source),
