@@ -6,11 +6,11 @@ use anyhow::Context;
 use tracing::{info, warn};
 
 use crate::balancer::is_ours;
-use crate::netlink::Socket;
 use crate::nft::{Family, Library, Table};
 use crate::pods::topology::Topology;
 use crate::pods::{cni, routes, rules, wireguard};
 use crate::{firewall, policy, services, sysctl};
+use netlink::Socket;
 
 /// Removes the proxy's tables, firewall rules, routes, addresses and CNI configuration. Anything already absent is skipped.
 pub fn cleanup(cni_directory: &Path) -> anyhow::Result<()> {
@@ -30,7 +30,7 @@ pub fn cleanup(cni_directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Removes the pod network of an earlier run, which would get in the way of another CNI plugin.
-pub fn pod_network(cni_directory: &Path) -> anyhow::Result<()> {
+pub(crate) fn pod_network(cni_directory: &Path) -> anyhow::Result<()> {
     if Library::open()?.run(&format!("list chain ip {} guard-loopback", rules::TABLE)).is_ok() {
         sysctl::route_localnet(false);
         info!("removing the pod network of an earlier run");

@@ -7,32 +7,30 @@
 //! - `pods`: CNI configuration, routes, VXLAN, WireGuard, host ports
 //! - `balancer`, `dns`: load-balancer addresses and cluster DNS
 //! - `firewall`: accept rules in iptables and firewalld
-//! - `nft`, `netlink`: the kernel's interfaces
+//! - `nft`: nftables tables and their transactions
 
 mod address;
 pub mod balancer;
 mod bisect;
 pub mod cleanup;
 pub mod cluster;
-pub mod conntrack;
+mod conntrack;
 pub mod daemon;
 pub mod dns;
 mod firewall;
 pub mod flags;
 pub mod metrics;
 pub mod nft;
-pub mod ops;
+mod ops;
 pub mod pods;
 pub mod policy;
 pub mod preflight;
 mod problems;
-pub mod reserved;
+mod reserved;
 pub mod rules;
-pub mod services;
+mod services;
 mod subnets;
 pub mod sync;
 pub mod sysctl;
 #[cfg(test)]
 mod tests;
-
-pub use netlink;

@@ -68,7 +68,7 @@ impl Metrics {
     }
 
     /// Records a finished sync; `everything` is true for a full one.
-    pub fn synced(&self, took: Duration, everything: bool) {
+    pub(crate) fn synced(&self, took: Duration, everything: bool) {
         self.sync.observe(took.as_secs_f64());
         if everything { &self.full } else { &self.partial }.observe(took.as_secs_f64());
         self.last_sync.set(Timestamp::now().as_duration().as_secs_f64());
@@ -80,7 +80,7 @@ impl Metrics {
     }
 
     /// Records that a sync was requested.
-    pub fn queued(&self) {
+    pub(crate) fn queued(&self) {
         self.last_queued.set(Timestamp::now().as_duration().as_secs_f64());
     }
 }

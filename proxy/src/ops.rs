@@ -21,7 +21,7 @@ const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 /// What `/healthz` reports on. Upstream: `ProxyHealthServer`.
 #[derive(Clone, Debug)]
-pub struct ProxyHealth {
+pub(crate) struct ProxyHealth {
     health: Health,
     metrics: Metrics,
     node: Arc<OnceLock<(Cache<Node>, String)>>,
@@ -29,23 +29,23 @@ pub struct ProxyHealth {
 
 impl ProxyHealth {
     /// Reports on these checks. The node is not eligible before [`Self::set_node`].
-    pub fn new(health: Health, metrics: Metrics) -> Self {
+    pub(crate) fn new(health: Health, metrics: Metrics) -> Self {
         Self { health, metrics, node: Arc::default() }
     }
 
     /// Names this proxy's Node, and the cache that has it.
-    pub fn set_node(&self, nodes: Cache<Node>, name: String) {
+    pub(crate) fn set_node(&self, nodes: Cache<Node>, name: String) {
         self.node.get_or_init(|| (nodes, name));
     }
 
     /// The routes of the metrics port, where `/healthz` is plain text, as upstream's.
-    pub fn metrics_routes(&self) -> Router {
+    pub(crate) fn metrics_routes(&self) -> Router {
         let routes = process::ops_routes(self.health.clone()).merge(process::zpages::routes());
         routes.route("/proxyMode", get(async || "nftables"))
     }
 
     /// The routes of the health port.
-    pub fn routes(&self) -> Router {
+    pub(crate) fn routes(&self) -> Router {
         self.metrics_routes().layer(from_fn_with_state(self.clone(), healthz))
     }
 }

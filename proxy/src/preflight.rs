@@ -8,11 +8,11 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
 use crate::pods::{Nodes, PodNetwork, cni, vxlan, wireguard};
 use crate::rules::Rules;
 use crate::services::Draw;
+use netlink::Socket;
 
 /// The results of [`run`], each as one line of the form `cause: remedy`.
 #[derive(Debug, Default)]

@@ -60,7 +60,7 @@ impl Default for ReservedArgs {
 
 impl ReservedArgs {
     /// The value of `--control-plane-endpoint`.
-    pub fn control_plane_endpoint(&self) -> Option<&str> {
+    pub(crate) fn control_plane_endpoint(&self) -> Option<&str> {
         self.control_plane_endpoint.as_deref()
     }
 

@@ -357,19 +357,19 @@ impl Rules {
     }
 
     /// Full names of all tables.
-    pub fn names(&mut self) -> Vec<String> {
+    pub(crate) fn names(&mut self) -> Vec<String> {
         self.tables().map(|table| table.full_name()).collect()
     }
 
     /// Takes the pending changes as one transaction.
-    pub fn take_changes(&mut self) -> Transaction {
+    pub(crate) fn take_changes(&mut self) -> Transaction {
         let mut transaction = Transaction::default();
         self.tables().for_each(|table| table.take_changes(&mut transaction));
         transaction
     }
 
     /// Marks the kernel's tables as unknown, so that the next transaction replaces them.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.tables().for_each(Table::invalidate);
     }
 

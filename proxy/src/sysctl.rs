@@ -20,7 +20,7 @@ pub fn set() {
 }
 
 /// Enables IPv4 forwarding.
-pub fn forward_ipv4() {
+pub(crate) fn forward_ipv4() {
     write("ipv4/ip_forward", "1");
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::failover::Ranks;
 use super::{HeldAddresses, Snapshot, is_ours, is_served_locally};
-use crate::netlink::AddressEntry;
+use netlink::AddressEntry;
 
 /// The state in which exactly the kernel's addresses are desired, so that a restart alone moves none.
 #[derive(Debug)]

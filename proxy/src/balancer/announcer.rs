@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 use super::listener::Listener;
 use super::{Failover, Interfaces, announce, hold};
 use crate::cluster::Cluster;
-use crate::netlink::Socket;
+use netlink::Socket;
 
 /// How often held addresses are announced.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);

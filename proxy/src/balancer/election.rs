@@ -32,11 +32,16 @@ struct BalancedService {
 
 /// The Services of type LoadBalancer whose addresses the nodes hold.
 #[derive(Clone, Debug, Default)]
-pub struct Balancers(BTreeMap<Key, BalancedService>);
+pub(crate) struct Balancers(BTreeMap<Key, BalancedService>);
 
 impl Balancers {
     /// Records the current state of a Service. Returns whether the election's inputs changed.
-    pub fn update(&mut self, key: &Key, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) -> bool {
+    pub(crate) fn update(
+        &mut self,
+        key: &Key,
+        service: Option<&Service>,
+        slices: &[Arc<EndpointSlice>],
+    ) -> bool {
         let current =
             service.filter(|service| is_proxied(service)).and_then(|service| balanced(service, slices));
         if self.0.get(key) == current.as_ref() {
@@ -55,7 +60,7 @@ impl Balancers {
     }
 
     /// The addresses that `node` must hold.
-    pub fn held_by(&self, node: &str, nodes: &Nodes) -> BTreeSet<IpAddr> {
+    pub(crate) fn held_by(&self, node: &str, nodes: &Nodes) -> BTreeSet<IpAddr> {
         let ready = nodes.candidates();
         let elections =
             self.elections().filter(|(address, local)| elect_holder(*address, &ready, *local) == Some(node));

@@ -15,7 +15,7 @@ use tracing::debug;
 use super::listener::Listener;
 use super::{Adoption, HeldAddresses, Interfaces};
 use crate::cluster::Cluster;
-use crate::netlink::Socket;
+use netlink::Socket;
 
 /// How often a candidate checks that the API server is reachable.
 const API_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::netlink::{AddressEntry, Link, Socket};
 use crate::subnets::{MAX_SUBNETS, is_subnet};
+use netlink::{AddressEntry, Link, Socket};
 
 /// The interface of each load-balancer address.
 pub(super) type Placement = BTreeMap<IpAddr, Link>;

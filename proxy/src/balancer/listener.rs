@@ -13,7 +13,7 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use tokio::io::unix::AsyncFd;
 
 use super::Placement;
-use crate::netlink::{Link, arp, ndp, packet};
+use netlink::{Link, arp, ndp, packet};
 
 const MAX_FRAME_LENGTH: usize = 1514;
 

@@ -18,14 +18,14 @@ use tracing::{info, warn};
 pub(crate) use adoption::Adoption;
 pub(crate) use announcer::guard_yielding;
 pub use announcer::{HeldAddresses, guard};
-pub use election::Balancers;
+pub(crate) use election::Balancers;
 pub(crate) use failover::Failover;
 pub(crate) use interfaces::Interfaces;
 pub(crate) use snapshot::Snapshot;
 pub use snapshot::remove_state;
 
 use self::interfaces::Placement;
-use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp, ndp};
+use netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp, ndp};
 
 fn label(link: &Link) -> Option<String> {
     let label = format!("{}{LABEL_SUFFIX}", link.name);
@@ -33,12 +33,12 @@ fn label(link: &Link) -> Option<String> {
 }
 
 /// Whether the proxy added the address.
-pub fn is_ours(entry: &AddressEntry) -> bool {
+pub(crate) fn is_ours(entry: &AddressEntry) -> bool {
     entry.is_proxy_owned()
 }
 
 /// Adds an address that this node serves itself to the loopback interface.
-pub fn hold_on_loopback(socket: &mut Socket, address: IpAddr) -> io::Result<()> {
+pub(crate) fn hold_on_loopback(socket: &mut Socket, address: IpAddr) -> io::Result<()> {
     let links = socket.links()?;
     let link = links.iter().find(|link| link.name == "lo").ok_or(io::ErrorKind::NotFound)?;
     socket.add_address(&entry(link, address, true))

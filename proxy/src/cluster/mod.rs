@@ -34,7 +34,7 @@ use crate::policy::{Observed, PeerPod};
 use crate::services::cluster_addresses;
 
 /// The message of a health check that waits for the first lists.
-pub const NOT_SYNCED: &str =
+pub(crate) const NOT_SYNCED: &str =
     "the proxy has not yet listed Services, EndpointSlices and Nodes; check that it reaches the API server";
 
 /// The most trigger times kept for one sync.
@@ -112,7 +112,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Watches what Services and DNS need, until the drain. It has no pods and no policies.
-    pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
+    pub(crate) fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
         let [a, b, c] = [(); 3].map(|()| shared.clone());
         let slices = Informer::new(client).on_change(move |change| b.slice_changed(change));
@@ -157,7 +157,7 @@ impl Cluster {
     }
 
     /// Also watches the WireGuard peer list, for which [`Self::synced`] then waits.
-    pub fn watch_wireguard_peers(self, client: &Client, drain: &Drain) -> Self {
+    pub(crate) fn watch_wireguard_peers(self, client: &Client, drain: &Drain) -> Self {
         let (shared, name) = (self.shared.clone(), format!("metadata.name={WIREGUARD_PEERS}"));
         let informer = Informer::new(client).in_namespace("kube-system").fields(&name);
         Self { wireguard_peers: informer.on_change(move |_| shared.mark_nodes()).start(drain), ..self }
@@ -235,14 +235,14 @@ impl Cluster {
     }
 
     /// Whether the API server responds right now.
-    pub async fn is_reachable(&self) -> bool {
+    pub(crate) async fn is_reachable(&self) -> bool {
         let Some((client, _)) = &self.source else { return true };
         let (nodes, own) = (client.api::<Node>(), Key::new("", &self.node));
         timeout(PROBE_TIMEOUT, nodes.get(&own)).await.is_ok_and(|response| response.is_ok())
     }
 
     /// Whether the cache of this node's pods has synced.
-    pub fn pods_known(&self) -> bool {
+    pub(crate) fn pods_known(&self) -> bool {
         is_synced(&self.pods)
     }
 
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     /// The inputs of the policy table; `None` until their caches have synced.
-    pub fn policies(&self) -> Option<Observed> {
+    pub(crate) fn policies(&self) -> Option<Observed> {
         let policies = synced_list(&self.policies)?;
         if policies.is_empty() {
             return Some(Observed::default());
@@ -304,7 +304,7 @@ impl Cluster {
     }
 
     /// Requeues changes that could not be applied, so that the next sync takes them again.
-    pub fn requeue(&self, unapplied: Pending) {
+    pub(crate) fn requeue(&self, unapplied: Pending) {
         self.shared.mark(|pending| {
             pending.services.extend(unapplied.services);
             pending.pods.extend(unapplied.pods);
@@ -339,7 +339,7 @@ impl Cluster {
     }
 
     /// Keeps the addresses of the control-plane endpoint, `HOST:PORT`, current until it is dropped.
-    pub async fn resolve_endpoint(self, endpoint: String) {
+    pub(crate) async fn resolve_endpoint(self, endpoint: String) {
         loop {
             match lookup_host(&endpoint).await {
                 Ok(found) => {

@@ -18,8 +18,8 @@ use super::server::{DnsServer, Sockets};
 use super::snapshot::{self, Snapshot};
 use super::standby::{self, Predecessor, Standby, StandbyChild};
 use super::{CustomConfig, LISTEN_PORT, Resolver, bootstrap};
-use crate::cluster::{Cluster, Detail, NOT_SYNCED};
-use crate::{balancer, netlink};
+use crate::balancer;
+use crate::cluster::{Cluster, NOT_SYNCED};
 
 /// The delay before binding a DNS address is retried.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const SNAPSHOT_IDLE_RATIO: u32 = 200;
 
 /// Cluster DNS in one process.
 #[derive(Clone, Debug)]
-pub struct DnsService {
+pub(crate) struct DnsService {
     resolver: Arc<Resolver>,
     addresses: Vec<IpAddr>,
     directory: PathBuf,
@@ -44,12 +44,12 @@ pub struct DnsService {
 
 impl DnsService {
     /// `directory` holds the snapshot and the standby's socket.
-    pub fn new(resolver: Resolver, addresses: Vec<IpAddr>, directory: PathBuf, drain: &Drain) -> Self {
+    pub(crate) fn new(resolver: Resolver, addresses: Vec<IpAddr>, directory: PathBuf, drain: &Drain) -> Self {
         Self { resolver: Arc::new(resolver.unsynced()), addresses, directory, drain: drain.clone() }
     }
 
     /// Serves as the proxy until the drain, and then leaves the sockets to a standby.
-    pub fn start(self, client: &Client, node: &str, recorder: Recorder, health: Check) {
+    pub(crate) fn start(self, client: &Client, node: &str, recorder: Recorder, health: Check) {
         let drain = self.drain.clone();
         if self.addresses.is_empty() {
             remove_state(&self.directory);
@@ -74,7 +74,7 @@ impl DnsService {
     }
 
     /// Serves as the standby, and begins the drain once a proxy has taken over.
-    pub async fn start_standby(self, client: &Client, standby: Standby) -> io::Result<()> {
+    pub(crate) async fn start_standby(self, client: &Client, standby: Standby) -> io::Result<()> {
         self.restore().await;
         for sockets in &standby.sockets {
             DnsServer::adopt(sockets, self.resolver.clone())?.spawn(&self.drain);

@@ -15,14 +15,14 @@ mod stubs;
 mod zone;
 
 pub use custom::CustomConfig;
-pub use lifecycle::{DnsService, remove_state};
+pub(crate) use lifecycle::DnsService;
+pub use lifecycle::remove_state;
 pub use resolver::{Reply, Resolver, encode};
-pub use server::DnsServer;
 pub use standby::Standby;
 pub use stubs::{StubDomain, StubDomains};
 pub use zone::{Answer, Zone};
 
 /// The port of cluster DNS, and of other servers unless one is given.
-pub const PORT: u16 = 53;
+pub(crate) const PORT: u16 = 53;
 /// The port on which the proxy listens, and to which its rules translate [`PORT`].
-pub const LISTEN_PORT: u16 = crate::reserved::DNS_LISTEN_PORT;
+pub(crate) const LISTEN_PORT: u16 = crate::reserved::DNS_LISTEN_PORT;

@@ -80,25 +80,20 @@ impl Sockets {
 
 /// A bound server.
 #[derive(Debug)]
-pub struct DnsServer {
+pub(crate) struct DnsServer {
     udp: Arc<UdpSocket>,
     tcp: TcpListener,
     resolver: Arc<Resolver>,
 }
 
 impl DnsServer {
-    /// Binds both sockets.
-    pub async fn bind(address: SocketAddr, resolver: Arc<Resolver>) -> io::Result<Self> {
-        Self::adopt(&Sockets::bind(address)?, resolver)
-    }
-
     pub(super) fn adopt(sockets: &Sockets, resolver: Arc<Resolver>) -> io::Result<Self> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp.try_clone()?)?);
         Ok(Self { udp, tcp: TcpListener::from_std(sockets.tcp.try_clone()?)?, resolver })
     }
 
     /// Serves until the drain begins, and then completes the queries that it has received.
-    pub fn spawn(self, drain: &Drain) {
+    pub(crate) fn spawn(self, drain: &Drain) {
         drain.spawn("dns-udp", serve_udp(self.udp, self.resolver.clone(), drain.clone()));
         drain.spawn_until_drain("dns-tcp", serve_tcp(self.tcp, self.resolver, drain.clone()));
     }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use tracing::info;
 
 use super::command;
-use crate::netlink::Socket;
+use netlink::Socket;
 
 /// `struct nfgenmsg` for the family `inet`. With its iptables backend, firewalld is a filter table like any other.
 const INET: [u8; 4] = [1, 0, 0, 0];

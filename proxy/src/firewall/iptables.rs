@@ -7,8 +7,8 @@ use process::Backoff;
 use tracing::info;
 
 use super::{Accepted, command, legacy, rules};
-use crate::netlink::Socket;
 use crate::nft::Family;
+use netlink::Socket;
 
 const TABLE: &str = "filter";
 /// The seconds for which a legacy command waits for the xtables lock.

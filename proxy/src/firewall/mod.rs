@@ -22,7 +22,7 @@ use tracing::warn;
 
 use self::firewalld::Firewalld;
 use self::iptables::FilterTable;
-use crate::netlink::Socket;
+use netlink::Socket;
 
 /// The interval of the check for a firewall that was started or reloaded.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Family;
 use super::clear::AFFINITY;
 use super::wire::{TABLE, text};
-use crate::netlink::{CREATE, Message, encode, nested};
+use netlink::{CREATE, Message, encode, nested};
 
 /// `NFT_MSG_NEWRULE`, with `NLM_F_APPEND` and the rule's attributes.
 const ADD_RULE: u16 = 10 << 8 | 6;

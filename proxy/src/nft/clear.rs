@@ -4,7 +4,7 @@ use std::io;
 
 use super::Family;
 use super::wire::{GET_CHAIN, GET_SET, SET, TABLE};
-use crate::netlink::{DUMP, Message, Socket, attribute};
+use netlink::{DUMP, Message, Socket, attribute};
 
 /// The map that is kept.
 pub(super) const AFFINITY: &str = "affinity";

@@ -7,7 +7,7 @@ use std::io;
 use super::Family;
 use super::clear::AFFINITY;
 use super::wire::{ELEMENTS, GET_CHAIN, GET_ELEMENT, GET_RULE, GET_SET, SET, TABLE, text};
-use crate::netlink::{DUMP, GET_TABLE, Message, Socket, attribute, attributes};
+use netlink::{DUMP, GET_TABLE, Message, Socket, attribute, attributes};
 
 /// The digest of a table's flags, chains, rules, sets and elements, except the affinity map, which packets update.
 /// Rules must have no counters.

@@ -5,14 +5,14 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 /// The source of an element: an object, or a part of the proxy.
-pub type Owner = client::Key;
+pub(crate) type Owner = client::Key;
 
 /// The name of a set or map, and a key in it.
 type ElementId = (&'static str, String);
 
 /// An element of a set or map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Element {
+pub(crate) struct Element {
     /// The set or map.
     pub set: &'static str,
     /// The key as nft writes it: parts joined with " . ".
@@ -23,12 +23,12 @@ pub struct Element {
 
 impl Element {
     /// An element of a map.
-    pub fn new(set: &'static str, key: impl Into<String>, value: impl Into<String>) -> Self {
+    pub(crate) fn new(set: &'static str, key: impl Into<String>, value: impl Into<String>) -> Self {
         Self { set, key: key.into(), value: value.into() }
     }
 
     /// An element of a set.
-    pub fn member(set: &'static str, key: impl Into<String>) -> Self {
+    pub(crate) fn member(set: &'static str, key: impl Into<String>) -> Self {
         Self::new(set, key, "")
     }
 }

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 /// IPv4 or IPv6. Each has a table of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Family {
+pub(crate) enum Family {
     /// IPv4.
     V4,
     /// IPv6.
@@ -15,20 +15,20 @@ pub enum Family {
 
 impl Family {
     /// Both families.
-    pub const ALL: [Self; 2] = [Self::V4, Self::V6];
+    pub(crate) const ALL: [Self; 2] = [Self::V4, Self::V6];
 
     /// The family of an address.
-    pub fn of(address: IpAddr) -> Self {
+    pub(crate) fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
     /// The family of a range.
-    pub fn of_range(range: &IpNet) -> Self {
+    pub(crate) fn of_range(range: &IpNet) -> Self {
         Self::of(range.addr())
     }
 
     /// The nftables keyword, as in `table ip` and `ip saddr`.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::V4 => "ip",
             Self::V6 => "ip6",
@@ -42,7 +42,7 @@ impl Family {
     }
 
     /// The type of an address in a set.
-    pub fn address_type(self) -> &'static str {
+    pub(crate) fn address_type(self) -> &'static str {
         match self {
             Self::V4 => "ipv4_addr",
             Self::V6 => "ipv6_addr",
@@ -50,7 +50,7 @@ impl Family {
     }
 
     /// The addresses of the loopback interface.
-    pub fn loopback(self) -> &'static str {
+    pub(crate) fn loopback(self) -> &'static str {
         match self {
             Self::V4 => "127.0.0.0/8",
             Self::V6 => "::1",
@@ -58,7 +58,7 @@ impl Family {
     }
 
     /// The family's name in the API and in metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
             Self::V6 => "IPv6",

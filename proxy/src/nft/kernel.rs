@@ -8,7 +8,7 @@ use tracing::{debug, warn};
 
 use super::monitor::Monitor;
 use super::{Family, Library, NftError, Table, Transaction, clear, digest};
-use crate::netlink::Socket;
+use netlink::Socket;
 
 /// The quiet period after which the tables are listed as a baseline, for when the notifications of a foreign
 /// transaction are lost. Listing is slow with many Services.
@@ -18,7 +18,7 @@ const MAX_RULES_PER_BATCH: usize = 96;
 
 /// nftables of the current network namespace.
 #[derive(Debug)]
-pub struct Kernel {
+pub(crate) struct Kernel {
     library: Library,
     socket: Socket,
     monitor: Monitor,
@@ -34,7 +34,7 @@ pub struct Kernel {
 
 impl Kernel {
     /// Opens libnftables and a socket.
-    pub fn open() -> Result<Self, NftError> {
+    pub(crate) fn open() -> Result<Self, NftError> {
         let missing = |error| NftError::Missing(format!("no netfilter socket: {error}"));
         Ok(Self {
             library: Library::open()?,
@@ -48,7 +48,7 @@ impl Kernel {
     }
 
     /// Applies a transaction atomically, except that the rules that record new IPv6 clients' session affinity follow it.
-    pub fn apply(&mut self, transaction: &Transaction) -> Result<(), NftError> {
+    pub(crate) fn apply(&mut self, transaction: &Transaction) -> Result<(), NftError> {
         let current = self.catch_up();
         self.may_have_drifted |= self.generation.is_some() && self.generation != current;
         self.unmonitored(|kernel| kernel.commit(transaction))?;
@@ -89,7 +89,7 @@ impl Kernel {
     }
 
     /// Runs nft commands and returns their output.
-    pub fn query(&mut self, commands: &str) -> Result<String, NftError> {
+    pub(crate) fn query(&mut self, commands: &str) -> Result<String, NftError> {
         self.library.run(commands)
     }
 
@@ -100,7 +100,7 @@ impl Kernel {
 
     /// Whether the tables are as the proxy left them. Costs one small request unless the ruleset's generation has
     /// changed. After `false` the caller must replace all tables.
-    pub fn is_intact(&mut self, tables: &[String]) -> bool {
+    pub(crate) fn is_intact(&mut self, tables: &[String]) -> bool {
         let current = self.catch_up();
         if std::mem::take(&mut self.may_have_drifted) {
             self.generation = None;

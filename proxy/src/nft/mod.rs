@@ -12,16 +12,16 @@ mod table;
 mod transaction;
 mod wire;
 
-pub use elements::{Element, Owner};
-pub use family::Family;
-pub use kernel::Kernel;
+pub(crate) use elements::{Element, Owner};
+pub(crate) use family::Family;
+pub(crate) use kernel::Kernel;
 pub use library::{Library, NftError};
-pub use table::{SetDeclaration, Table};
-pub use transaction::Transaction;
+pub(crate) use table::{SetDeclaration, Table};
+pub(crate) use transaction::Transaction;
 
 /// A connection's protocol as part of a key that is looked up in an interval set. For `meta l4proto` there, nftables
 /// 1.0 emits a byte-order conversion that Linux 7.3 rejects.
-pub const RANGED_PROTOCOL: &str = "ct original protocol";
+pub(crate) const RANGED_PROTOCOL: &str = "ct original protocol";
 
 /// A protocol of the API as nftables names it; TCP if absent. `None` for one that would fail the transaction.
 pub(crate) fn protocol(name: Option<&str>) -> Option<&'static str> {

@@ -11,7 +11,7 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 
-use crate::netlink::{attribute, generation_of};
+use netlink::{attribute, generation_of};
 
 /// The bit of `NFNLGRP_NFTABLES` in a netlink address.
 const GROUP: u32 = 1 << 6;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::elements::{Changes, Elements, write_elements};
 use super::{Element, Family, Owner, Transaction, affinity, clear, wire};
-use crate::netlink::Message;
+use netlink::Message;
 
 /// The kernel rewrites a concatenated interval set for each element that it removes, without yielding the CPU, while
 /// a whole set is dropped at once. Up to this many removals cost less than filling the set again.
@@ -16,11 +16,11 @@ const MAX_INTERVAL_REMOVALS: usize = 2;
 const MAX_INTERVAL_REMOVAL_STEPS: usize = 25_000;
 
 /// A set or map as declared: `set` or `map`, its name, and what stands between its braces.
-pub type SetDeclaration = (&'static str, &'static str, String);
+pub(crate) type SetDeclaration = (&'static str, &'static str, String);
 
 /// The desired state of a table. Chains and sets are only ever added; elements are also removed.
 #[derive(Debug)]
-pub struct Table {
+pub(crate) struct Table {
     family: Family,
     name: &'static str,
     sets: Vec<SetDeclaration>,
@@ -36,7 +36,7 @@ pub struct Table {
 
 impl Table {
     /// An empty table, whose first transaction replaces the kernel's copy.
-    pub fn new(
+    pub(crate) fn new(
         family: Family,
         name: &'static str,
         sets: Vec<SetDeclaration>,
@@ -61,18 +61,18 @@ impl Table {
     }
 
     /// The table's IP family.
-    pub fn family(&self) -> Family {
+    pub(crate) fn family(&self) -> Family {
         self.family
     }
 
     /// The family and name, such as `ip windlass-services`.
-    pub fn full_name(&self) -> String {
+    pub(crate) fn full_name(&self) -> String {
         format!("{} {}", self.family.word(), self.name)
     }
 
     /// Ensures that a chain exists; its rules never change. A new chain costs a replacement of the whole table, because
     /// nft 1.0 cannot add a rule that reads ports from an existing map.
-    pub fn need_chain(&mut self, name: String, rules: impl FnOnce() -> Vec<String>) {
+    pub(crate) fn need_chain(&mut self, name: String, rules: impl FnOnce() -> Vec<String>) {
         self.chains.entry(name).or_insert_with(|| {
             self.needs_replacement = true;
             rules()
@@ -88,7 +88,7 @@ impl Table {
     }
 
     /// Replaces everything that `owner` wants in the table.
-    pub fn set(&mut self, owner: &Owner, elements: Vec<Element>) {
+    pub(crate) fn set(&mut self, owner: &Owner, elements: Vec<Element>) {
         if elements.iter().any(|element| self.dormant.contains(element.set)) {
             self.dormant.clear();
             self.needs_replacement = true;
@@ -100,12 +100,12 @@ impl Table {
     }
 
     /// Marks the kernel's copy as unknown, so that the next transaction replaces it.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.needs_replacement = true;
     }
 
     /// Adds the pending changes to a transaction. They count as applied: after a failure call [`Table::invalidate`].
-    pub fn take_changes(&mut self, transaction: &mut Transaction) {
+    pub(crate) fn take_changes(&mut self, transaction: &mut Transaction) {
         let mut changes = self.elements.take_changes();
         if std::mem::take(&mut self.needs_replacement) {
             if self.sets.iter().any(|(_, name, _)| *name == clear::AFFINITY) {
@@ -186,7 +186,7 @@ impl Table {
     }
 
     /// The commands that remove the table, whether it exists or not.
-    pub fn removal(family: Family, name: &str) -> String {
+    pub(crate) fn removal(family: Family, name: &str) -> String {
         let word = family.word();
         format!("add table {word} {name}\ndelete table {word} {name}\n")
     }

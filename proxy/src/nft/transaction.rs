@@ -1,11 +1,11 @@
 //! An atomic nftables transaction.
 
 use super::Family;
-use crate::netlink::Message;
+use netlink::Message;
 
 /// Commands in nft's language, and their netlink encoding if they only change plain elements.
 #[derive(Debug)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     /// The commands; empty if there is nothing to do.
     pub(super) commands: String,
     pub(super) messages: Option<Vec<Message>>,
@@ -29,7 +29,7 @@ impl From<String> for Transaction {
 
 impl Transaction {
     /// Whether there is nothing to do.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 

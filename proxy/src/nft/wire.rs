@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::Family;
 use super::elements::Changes;
-use crate::netlink::{CREATE, Message, nested};
+use netlink::{CREATE, Message, nested};
 
 /// `NFNL_SUBSYS_NFTABLES << 8` and its messages.
 pub(super) const GET_CHAIN: u16 = 10 << 8 | 4;
@@ -54,16 +54,16 @@ pub(super) fn text(name: &str) -> Vec<u8> {
 }
 
 fn element(key: &str, value: &str) -> Option<Vec<u8>> {
-    let key = nested(KEY, &crate::netlink::encode(VALUE, &fields(key)?));
+    let key = nested(KEY, &netlink::encode(VALUE, &fields(key)?));
     let data = match value {
         "" => return Some(key),
-        "drop" => nested(VERDICT, &crate::netlink::encode(CODE, &DROP.to_be_bytes())),
+        "drop" => nested(VERDICT, &netlink::encode(CODE, &DROP.to_be_bytes())),
         _ => match value.strip_prefix("goto ") {
             Some(chain) => {
-                let code = crate::netlink::encode(CODE, &GOTO.to_be_bytes());
-                nested(VERDICT, &[code, crate::netlink::encode(CHAIN, &text(chain))].concat())
+                let code = netlink::encode(CODE, &GOTO.to_be_bytes());
+                nested(VERDICT, &[code, netlink::encode(CHAIN, &text(chain))].concat())
             }
-            None => crate::netlink::encode(VALUE, &fields(value)?),
+            None => netlink::encode(VALUE, &fields(value)?),
         },
     };
     Some([key, nested(DATA, &data)].concat())

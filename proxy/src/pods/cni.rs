@@ -26,8 +26,6 @@ pub(crate) struct PodLink {
     pub is_shaped: bool,
 }
 
-const DEFAULT_LINK: PodLink = PodLink { mtu: ETHERNET_MTU, is_shaped: false };
-
 /// The configuration for pods with addresses from `ranges`.
 ///
 /// Each pod has a link of its own to the node (`ptp`), not a port of a bridge: so everything a pod
@@ -91,11 +89,6 @@ fn pool(range: &IpNet) -> Value {
             Ipv6Addr::from_bits(range.broadcast().to_bits().saturating_sub(1)).to_string().into();
     }
     pool
-}
-
-/// Writes the configuration atomically, unless it is current.
-pub fn write(directory: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
-    publish(directory, ranges, state, DEFAULT_LINK)
 }
 
 /// Writes the configuration, and lets the runtime attach pods. A reboot empties `state` along with nftables, so no
@@ -166,7 +159,7 @@ pub(crate) fn fallback_file(directory: &Path) -> Option<PathBuf> {
 }
 
 /// Removes the configuration.
-pub fn remove(directory: &Path) -> io::Result<()> {
+pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     // On a read-only mount, removing fails even if there is no such file.
     let path = directory.join(FILE);
     match path.symlink_metadata().and_then(|_| std::fs::remove_file(&path)) {
@@ -178,6 +171,8 @@ pub fn remove(directory: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DEFAULT_LINK: PodLink = PodLink { mtu: ETHERNET_MTU, is_shaped: false };
 
     #[test]
     fn a_chained_plugin_survives_rewrites() {
@@ -221,7 +216,7 @@ mod tests {
         // The link of 0.2.0.
         std::os::unix::fs::symlink(state.join(FILE), &path).unwrap();
         for _boot in 0..2 {
-            write(root.path(), &["10.244.1.0/24".parse().unwrap()], &state).unwrap();
+            publish(root.path(), &["10.244.1.0/24".parse().unwrap()], &state, DEFAULT_LINK).unwrap();
             assert!(!path.is_symlink() && succeeds("ADD"));
             process::remove_tree(&state).unwrap();
             assert!(!succeeds("ADD") && succeeds("DEL"));
@@ -233,7 +228,7 @@ mod tests {
     fn a_dual_stack_node_gives_each_pod_one_address_of_each_family() {
         let directory = tempfile::tempdir().unwrap();
         let ranges = ["10.244.1.0/24".parse().unwrap(), "fd00:1::/64".parse().unwrap()];
-        write(directory.path(), &ranges, tempfile::tempdir().unwrap().path()).unwrap();
+        publish(directory.path(), &ranges, tempfile::tempdir().unwrap().path(), DEFAULT_LINK).unwrap();
         let files: Vec<_> =
             std::fs::read_dir(directory.path()).unwrap().map(|one| one.unwrap().file_name()).collect();
         assert_eq!(files, ["10-windlass.conflist"]);

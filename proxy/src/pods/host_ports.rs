@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use client::Key;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::netlink::Socket;
 use crate::nft::{self, Family};
 use crate::reserved::Reserved;
+use netlink::Socket;
 
 /// One host port in one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use nix::net::if_::if_indextoname;
 use tracing::warn;
 
 use super::attachments::{self, Attachment, LINK_PREFIX};
-use crate::netlink::Socket;
+use netlink::Socket;
 
 #[derive(Debug)]
 pub(crate) struct Links {

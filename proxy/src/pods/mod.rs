@@ -2,15 +2,15 @@
 //! nodes, host ports, and masquerading of traffic that leaves the cluster.
 
 pub(crate) mod attachments;
-pub mod cni;
+pub(crate) mod cni;
 pub(crate) mod cursor;
 pub(crate) mod fallback;
 pub(crate) mod host_ports;
 pub(crate) mod links;
-pub mod nodes;
+pub(crate) mod nodes;
 mod offload;
 pub(crate) mod routes;
-pub mod rules;
+pub(crate) mod rules;
 pub(crate) mod topology;
 pub(crate) mod vxlan;
 pub(crate) mod wireguard;

@@ -9,11 +9,11 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
 use super::vxlan::mac;
-use crate::netlink::{Route, Target};
 use crate::problems::{self, ByObject, Problem};
 use crate::reserved::{IngressPorts, is_unicast};
 use crate::services::LocalNode;
 use crate::subnets::Subnets;
+use netlink::{Route, Target};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -154,17 +154,17 @@ impl Nodes {
     }
 
     /// The pod ranges of all nodes.
-    pub fn ranges(&self) -> impl Iterator<Item = &IpNet> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = &IpNet> {
         self.all().flat_map(|info| &info.ranges)
     }
 
     /// The pod ranges of this node; empty until the control plane has given it one.
-    pub fn own_ranges(&self) -> &[IpNet] {
+    pub(crate) fn own_ranges(&self) -> &[IpNet] {
         &self.own.ranges
     }
 
     /// The internal addresses of all nodes.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.all().flat_map(|info| &info.addresses).copied()
     }
 
@@ -187,7 +187,7 @@ impl Nodes {
     }
 
     /// This node's name, zone and address.
-    pub fn local_node(&self) -> LocalNode {
+    pub(crate) fn local_node(&self) -> LocalNode {
         LocalNode {
             node: self.own.name.clone(),
             zone: self.own.zone.clone(),
@@ -195,12 +195,7 @@ impl Nodes {
         }
     }
 
-    /// Names of the Ready nodes that may hold load-balancer addresses; if all are excluded, all Ready ones.
-    pub fn balancers(&self) -> Vec<&str> {
-        self.candidates().iter().map(|candidate| candidate.name).collect()
-    }
-
-    /// The nodes of [`Self::balancers`], with their subnets.
+    /// The Ready nodes that may hold load-balancer addresses, with their subnets; if all are excluded, all Ready ones.
     pub(crate) fn candidates(&self) -> Vec<Candidate<'_>> {
         let ready = || self.all().filter(|info| info.ready);
         let are_all_excluded = ready().all(|info| !info.may_balance);
@@ -210,7 +205,7 @@ impl Nodes {
 
     /// The routes that this node needs: each other node's pod CIDRs through that node, and an `unreachable` route for
     /// the unused addresses of its own.
-    pub fn routes(&self) -> Vec<Route> {
+    pub(crate) fn routes(&self) -> Vec<Route> {
         let own = self.own.ranges.iter().map(|range| Route { to: *range, target: Target::Nowhere });
         let others = self.others.iter().flat_map(|info| {
             info.ranges.iter().filter_map(|range| {

@@ -7,7 +7,7 @@ use tracing::info;
 
 use super::topology::Topology;
 use super::vxlan;
-use crate::netlink::{Route, RouteOptions, Socket, Target};
+use netlink::{Route, RouteOptions, Socket, Target};
 
 /// Applies tunnels and routes. One that fails does not keep the others from being applied.
 pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> {

@@ -16,12 +16,12 @@ use crate::problems::Problem;
 use crate::reserved::Reserved;
 
 /// Name of the table in both families.
-pub const TABLE: &str = "windlass-pods";
+pub(crate) const TABLE: &str = "windlass-pods";
 /// The map with the built-in ingress's source address. It exists only on the nodes that need it.
 pub(crate) const INGRESS_SOURCE: &str = "ingress-source";
 
 /// The table without elements.
-pub fn table(family: Family) -> Table {
+pub(crate) fn table(family: Family) -> Table {
     Table::new(family, TABLE, sets(family), [chains(family), tunnel_chains(family)].concat())
         .with_dormant_sets([INGRESS_SOURCE].into())
 }
@@ -154,7 +154,7 @@ fn members(set: &'static str, addresses: impl Iterator<Item = IpAddr>, family: F
 }
 
 /// The set elements for the pod CIDRs, in this table and in the services table.
-pub fn ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<Element> {
+pub(crate) fn ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<Element> {
     let all = all_ranges(nodes, cluster, family);
     let here = nodes.own_ranges().iter().filter(|range| Family::of_range(range) == family);
     let all = all.iter().map(|range| Element::member("pods", range.to_string()));
@@ -174,13 +174,8 @@ fn all_ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<IpNet> {
 }
 
 /// The set elements for the nodes' addresses, which pods reach without masquerading.
-pub fn nodes(nodes: &Nodes, family: Family) -> Vec<Element> {
+pub(crate) fn nodes(nodes: &Nodes, family: Family) -> Vec<Element> {
     members("nodes", nodes.addresses(), family)
-}
-
-/// The host ports of one pod of this node.
-pub fn host_ports(pod: &Pod, family: Family) -> Vec<Element> {
-    permitted_host_ports(pod, family, &Reserved::default()).0
 }
 
 /// The host ports of one pod that are not reserved, and a problem about the first that is.

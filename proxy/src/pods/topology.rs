@@ -11,8 +11,8 @@ use ipnet::{IpAdd, IpNet};
 use super::Nodes;
 use super::fallback::{Path, Paths, Probe, Probes};
 use super::wireguard::{self, Mesh};
-use crate::netlink::{LOOPBACK, Route, Socket, Target};
 use crate::nft::Family;
+use netlink::{LOOPBACK, Route, Socket, Target};
 
 /// The MTU where the node's interface is unknown; also the default of the CNI plugins.
 pub(super) const ETHERNET_MTU: u32 = 1500;

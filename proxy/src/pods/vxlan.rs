@@ -10,7 +10,7 @@ use tracing::{debug, info};
 
 use super::offload;
 use super::topology::{Topology, Tunnel, gateway};
-use crate::netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
+use netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
 
 /// Linux's default, which flannel and k3s use too.
 pub(super) const PORT: u16 = defaults::port::VXLAN;

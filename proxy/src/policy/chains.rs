@@ -5,7 +5,7 @@ use crate::nft::{Family, RANGED_PROTOCOL, SetDeclaration, Table};
 use crate::pods::attachments::LINK_PREFIX;
 
 /// The table without elements.
-pub fn table(family: Family) -> Table {
+pub(crate) fn table(family: Family) -> Table {
     let (ip, address) = (family.word(), family.address_type());
     let mut sets: Vec<SetDeclaration> = vec![
         ("set", "gated", format!("type {address}; flags interval;")),

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use super::TABLE;
 use super::gate::OpenLinks;
-use crate::netlink::Socket;
 use crate::nft::Kernel;
+use netlink::Socket;
 
 /// Deletes the flows of isolated pods whose links are about to open. `before` is `None` after a start.
 pub(crate) fn delete_flows(

@@ -25,7 +25,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 pub(crate) use cache::PolicyCache;
 use cache::{Evaluated, Policies, Policy, Verdict};
-pub use chains::table;
+pub(crate) use chains::table;
 use evaluate::{AddressedPod, Allowed, Budget, Dependencies, Evaluation, Overrun, PeerIndex};
 pub use peer::PeerPod;
 use share::fair_share;
@@ -48,7 +48,7 @@ const MAX_STEPS: usize = 2_000_000;
 const STEPS_PER_OBJECT: usize = 1_000;
 
 /// Name of the table in both families.
-pub const TABLE: &str = "windlass-policy";
+pub(crate) const TABLE: &str = "windlass-policy";
 
 /// The sets of one direction. Keys begin with the other side's address, then the isolated pod's.
 struct Direction {
@@ -93,7 +93,7 @@ impl Direction {
 
 /// The inputs of the policy table.
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub(crate) struct Observed {
     /// All policies.
     pub policies: Vec<Arc<NetworkPolicy>>,
     /// All pods of the cluster.
@@ -123,18 +123,6 @@ struct RenderedNamespace {
     found: ByObject,
     ranges: usize,
     spans: usize,
-}
-
-/// The elements for the pods of `node`.
-pub fn render(observed: &Observed, node: &str, family: Family) -> Vec<Element> {
-    let mut all = BTreeSet::new();
-    let mut collect = |of: Family, _: &Key, elements: Vec<Element>| {
-        all.extend(elements.into_iter().filter(|_| of == family));
-    };
-
-    let mut renderer = Renderer { node, problems: &mut Problems::default() };
-    renderer.render(observed, &BuiltIns::default(), &mut PolicyCache::default(), &mut collect);
-    Vec::from_iter(all)
 }
 
 /// Writes elements to the tables of both families.

@@ -170,7 +170,7 @@ impl PeerPod {
     }
 
     /// Whether two versions of the pod are equivalent for every policy.
-    pub fn is_equivalent(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         let addresses = |pod: &Self| Family::ALL.map(|family| pod.address(family));
         self.metadata.labels == other.metadata.labels
             && self.metadata.uid == other.metadata.uid

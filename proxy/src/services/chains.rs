@@ -12,7 +12,7 @@ use super::source_ranges;
 use crate::nft::{Family, Kernel, pod_sets};
 
 /// Name of the table in both families.
-pub const TABLE: &str = "windlass-services";
+pub(crate) const TABLE: &str = "windlass-services";
 
 /// The packet mark that requests masquerading, set in `spread` for endpoints on other nodes. It is kube-proxy's.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;

@@ -17,7 +17,7 @@ const MAX_READ: usize = 131_072;
 
 /// The properties of this node that endpoint selection depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LocalNode {
+pub(crate) struct LocalNode {
     /// The name of this node.
     pub node: String,
     /// The node's label `topology.kubernetes.io/zone`; empty if it has none.

@@ -46,7 +46,7 @@ pub(crate) struct Exposure {
 
 impl Exposure {
     /// The addresses that the Service requests, within the limits and regardless of other objects.
-    pub(super) fn requested(service: &Service) -> Self {
+    pub(crate) fn requested(service: &Service) -> Self {
         let mut exposure = Self::default();
         let Some(spec) = service.spec.as_ref().filter(|_| is_proxied(service)) else { return exposure };
         let count = spec.ports.as_ref().map_or(0, Vec::len);
@@ -98,7 +98,7 @@ pub(super) fn ports(spec: &ServiceSpec) -> Vec<Port<'_>> {
 }
 
 /// Whether the proxy translates anything for this service.
-pub fn is_proxied(service: &Service) -> bool {
+pub(crate) fn is_proxied(service: &Service) -> bool {
     let labels = service.metadata.labels.as_ref();
     let spec = service.spec.as_ref();
     spec.is_some_and(|spec| {
@@ -109,14 +109,14 @@ pub fn is_proxied(service: &Service) -> bool {
 }
 
 /// The load-balancer addresses that nodes translate: all but those with `ipMode: Proxy`.
-pub fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     let ingress = service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
     let translated = ingress.into_iter().flatten().filter(|entry| entry.ip_mode.as_deref() != Some("Proxy"));
     translated.filter_map(|entry| entry.ip.as_deref()?.parse().ok())
 }
 
 /// The cluster IPs of a Service.
-pub fn cluster_addresses(spec: &ServiceSpec) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn cluster_addresses(spec: &ServiceSpec) -> impl Iterator<Item = IpAddr> {
     let all = spec.cluster_ips.as_deref().unwrap_or_default().iter();
     // Objects written by hand may carry the older field alone.
     let alone = spec.cluster_ip.iter().filter(|_| spec.cluster_ips.is_none());

@@ -35,11 +35,11 @@ struct Port {
 
 /// The open health-check node ports, by Service.
 #[derive(Debug, Default)]
-pub struct HealthPorts(BTreeMap<Key, Port>);
+pub(crate) struct HealthPorts(BTreeMap<Key, Port>);
 
 impl HealthPorts {
     /// Opens, closes or updates the port of a service.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         key: &Key,
         service: Option<&Service>,

@@ -18,16 +18,13 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-pub use chains::TABLE;
-pub(crate) use chains::{Draw, MASQUERADE_MARK};
+pub(crate) use chains::{Draw, MASQUERADE_MARK, TABLE};
 pub(crate) use claims::Claims;
-pub(crate) use endpoints::HEADLESS;
-pub use endpoints::LocalNode;
-pub(crate) use exposure::{Exposure, SERVICE_PROXY_NAME};
-pub use exposure::{balancer_addresses, cluster_addresses, is_proxied};
-pub use health::HealthPorts;
+pub(crate) use endpoints::{HEADLESS, LocalNode};
+pub(crate) use exposure::{Exposure, SERVICE_PROXY_NAME, balancer_addresses, cluster_addresses, is_proxied};
+pub(crate) use health::HealthPorts;
 pub(crate) use source_ranges::SOURCE_RANGES_ANNOTATION;
-pub use stale::{FrontendDigests, Frontends};
+pub(crate) use stale::{FrontendDigests, Frontends};
 
 use self::chains::{Chain, NodePods};
 use self::elements::RenderContext;
@@ -37,7 +34,7 @@ use crate::problems::Problem;
 
 /// The desired services table of one family.
 #[derive(Debug)]
-pub struct Services {
+pub(crate) struct Services {
     table: Table,
     reserved: Vec<SocketAddr>,
     pods: NodePods,
@@ -48,7 +45,7 @@ pub struct Services {
 
 impl Services {
     /// Creates an empty table. `reserved` are addresses that this node serves itself.
-    pub fn new(family: Family, reserved: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(family: Family, reserved: Vec<SocketAddr>) -> Self {
         Self::with(family, reserved, NodePods::Exact, Draw::default())
     }
 
@@ -78,18 +75,6 @@ impl Services {
             draw,
             timeouts: BTreeSet::new(),
         }
-    }
-
-    /// Renders and installs the current state of one Service; `None` if it was deleted.
-    pub fn update(
-        &mut self,
-        key: &Owner,
-        service: Option<&Service>,
-        slices: &[Arc<EndpointSlice>],
-        local_node: &LocalNode,
-    ) {
-        let render = |service| self.render(service, &Exposure::requested(service), slices, local_node);
-        self.install(key, service.map(render).unwrap_or_default());
     }
 
     /// Renders a Service for this table. It changes nothing, so a panic in it leaves the table consistent.
@@ -126,12 +111,12 @@ impl Services {
     }
 
     /// Sets the pod CIDRs, by which the rules distinguish pods from external clients.
-    pub fn set_pods(&mut self, owner: &Owner, pods: Vec<Element>) {
+    pub(crate) fn set_pods(&mut self, owner: &Owner, pods: Vec<Element>) {
         self.table.set(owner, pods);
     }
 
     /// The desired table.
-    pub fn table(&mut self) -> &mut Table {
+    pub(crate) fn table(&mut self) -> &mut Table {
         &mut self.table
     }
 }

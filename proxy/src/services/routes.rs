@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use tracing::info;
 
-use crate::netlink::{ServiceRoute, Socket};
+use netlink::{ServiceRoute, Socket};
 
 /// Routes each of `ranges` that has no other route to the interface of the node's address, and removes all other
 /// Service routes. The loopback interface would not do: IPv6 rejects what is routed there.

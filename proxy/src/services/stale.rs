@@ -12,8 +12,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::endpoints::{Backends, LocalNode, categorize_endpoints};
 use super::exposure::{Exposure, cluster_addresses, is_proxied, ports};
-use crate::netlink::Flow;
 use crate::nft::Family;
+use netlink::Flow;
 
 /// How clients reach a port: protocol, address (`None` for a node port) and port number.
 type Frontend = (String, Option<IpAddr>, u16);
@@ -30,7 +30,7 @@ struct FrontendEndpoints {
 
 /// The frontends of UDP ports and of Services with session affinity, whose entries can become stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Frontends(BTreeMap<Frontend, Arc<FrontendEndpoints>>);
+pub(crate) struct Frontends(BTreeMap<Frontend, Arc<FrontendEndpoints>>);
 
 impl Frontends {
     /// The frontends of one Service, and their digest.
@@ -80,7 +80,7 @@ impl Frontends {
     }
 
     /// Whether there is no frontend to check.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -91,7 +91,7 @@ impl Frontends {
 
     /// Whether a UDP flow leads to an endpoint that no longer serves, even if it was the last. A flow that began before its
     /// Service existed leads to the Service's own address.
-    pub fn is_stale(&self, flow: &Flow) -> bool {
+    pub(crate) fn is_stale(&self, flow: &Flow) -> bool {
         flow.protocol == libc::IPPROTO_UDP && self.is_stale_udp(flow.to, flow.answered_by)
     }
 
@@ -130,24 +130,12 @@ impl Frontends {
 
 /// A digest of each Service's frontends as of its last change.
 #[derive(Clone, Debug, Default)]
-pub struct FrontendDigests(HashMap<Key, u64>);
+pub(crate) struct FrontendDigests(HashMap<Key, u64>);
 
 impl FrontendDigests {
     /// Records the current state of a Service, and adds its frontends to `changed` if their entries may be stale.
-    pub fn update(
-        &mut self,
-        key: &Key,
-        service: Option<&Service>,
-        slices: &[Arc<EndpointSlice>],
-        local_node: &LocalNode,
-        changed: &mut Frontends,
-    ) {
-        let exposure = service.map(Exposure::requested).unwrap_or_default();
-        self.update_exposed(key, service.map(|service| (service, &exposure)), slices, local_node, changed);
-    }
-
-    /// Like [`FrontendDigests::update`], but only for the addresses that the Service was granted.
-    pub(crate) fn update_exposed(
+    /// Only the addresses of its exposure count.
+    pub(crate) fn update(
         &mut self,
         key: &Key,
         service: Option<(&Service, &Exposure)>,

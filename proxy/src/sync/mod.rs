@@ -25,12 +25,12 @@ use self::stale_entries::FlowReconciler;
 use self::tables::TableReconciler;
 use crate::cluster::{Batch, Cluster, NOT_SYNCED};
 use crate::metrics::Metrics;
-use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
 use crate::pods::{Nodes, PodNetwork, attachments, cni, fallback, wireguard};
 use crate::problems::Kind;
 use crate::services::Draw;
 use crate::{firewall, sysctl};
+use netlink::Socket;
 
 pub use self::config::Config;
 
@@ -88,7 +88,7 @@ impl NodeNetwork {
     }
 
     /// Syncs until the drain. Rules, routes and addresses stay afterwards, so traffic keeps flowing.
-    pub async fn run(mut self, cluster: Cluster, metrics: Metrics, health: Check) {
+    pub(crate) async fn run(mut self, cluster: Cluster, metrics: Metrics, health: Check) {
         let drain = self.host.drain.clone();
         health.fail(NOT_SYNCED);
         self.addresses.adopt(&mut self.host, &self.tables);

@@ -8,10 +8,10 @@ use tracing::warn;
 use super::{Host, TableReconciler, blocking};
 use crate::cluster::Batch;
 use crate::metrics::Metrics;
-use crate::netlink::Socket;
 use crate::nft::{Family, Kernel};
 use crate::pods::host_ports::UdpHostPorts;
 use crate::services::{self, FrontendDigests, Frontends, HealthPorts};
+use netlink::Socket;
 
 #[derive(Debug, Default)]
 pub(super) struct FlowReconciler {
@@ -51,7 +51,7 @@ impl FlowReconciler {
             // Each replaces one entry of its own, so a panic leaves them consistent.
             let _ = process::contain_object(&("frontends", key), || {
                 self.health.update(key, service, &slices, &local_node, &host.drain);
-                self.frontends.update_exposed(key, exposed, &slices, &local_node, &mut changed);
+                self.frontends.update(key, exposed, &slices, &local_node, &mut changed);
             });
         }
         if changed.is_empty() {

@@ -10,7 +10,6 @@ use tracing::{info, warn};
 use super::{Config, Host, blocking};
 use crate::cluster::{Batch, Cluster, Pending};
 use crate::metrics::Metrics;
-use crate::netlink::{Flow, Socket};
 use crate::nft::{Kernel, NftError};
 use crate::pods::PodNetwork;
 use crate::pods::links::Links;
@@ -19,6 +18,7 @@ use crate::policy::inherited;
 use crate::problems::{Kind, Problem, RULES_REJECTED};
 use crate::rules::Rules;
 use crate::services;
+use netlink::{Flow, Socket};
 
 /// Events expire after an hour, so those that still hold are repeated.
 const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);

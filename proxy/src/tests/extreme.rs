@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::guards::{cluster, rules, update};
 use crate::cluster::Cluster;
 use crate::dns::{Answer, Zone};
-use crate::services::{FrontendDigests, Frontends, LocalNode};
+use crate::services::{Exposure, FrontendDigests, Frontends, LocalNode};
 
 #[global_allocator]
 static ALLOCATOR: extremes::Allocator = extremes::Allocator;
@@ -74,9 +74,10 @@ fn derive(objects: &[Value]) -> (String, Vec<String>) {
     }
     lookup(&cluster, "0.0.245.10.in-addr.arpa.", RecordType::PTR);
     let (service, slices) = (cluster.services.get(&key), cluster.slices_of(&key));
+    let exposure = service.as_deref().map(Exposure::requested).unwrap_or_default();
     FrontendDigests::default().update(
         &key,
-        service.as_deref(),
+        service.as_deref().map(|service| (service, &exposure)),
         &slices,
         &LocalNode::default(),
         &mut Frontends::default(),

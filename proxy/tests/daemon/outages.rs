@@ -6,9 +6,9 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
 
 use hickory_proto::rr::RecordType;
+use netlink::Socket;
 use nix::sys::signal::Signal;
 use windlass_proxy::balancer::{HeldAddresses, guard, hold};
-use windlass_proxy::netlink::Socket;
 
 use super::process::Daemon;
 use super::{CUSTOM, DNS, KUBE_DNS, OBJECTS, resolve, resolve_over_tcp, upstream};

@@ -5,7 +5,7 @@ mod firewalls;
 use std::process::{Child, Command};
 
 use hickory_proto::rr::RecordType;
-use windlass_proxy::netlink::Socket;
+use netlink::Socket;
 
 use crate::cluster::cluster;
 use crate::daemon::process::{Daemon, get};

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
+use netlink::Socket;
 use windlass_proxy::balancer;
-use windlass_proxy::netlink::Socket;
 use windlass_proxy::nft::Library;
 
 use crate::cluster::cluster;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use netlink::Socket;
 use nix::sys::signal::Signal;
 use windlass_proxy::balancer::hold;
-use windlass_proxy::netlink::Socket;
 
 use crate::METRICS;
 use crate::cluster::cluster_of;

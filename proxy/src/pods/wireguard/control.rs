@@ -7,8 +7,8 @@ use tracing::info;
 
 use super::DEVICE;
 use super::uapi::Uapi;
-use crate::netlink::Socket;
-use crate::netlink::wireguard::{Device, Update, WireguardSocket};
+use netlink::Socket;
+use netlink::wireguard::{Device, Update, WireguardSocket};
 
 const WIREGUARD_GO: &str = "wireguard-go";
 

@@ -12,9 +12,9 @@ use serde::Deserialize;
 use tracing::warn;
 
 use super::PORT;
-use crate::netlink::wireguard::{Key, Peer, Update};
 use crate::pods::Nodes;
 use crate::problems::{self, ByObject, Problem};
+use netlink::wireguard::{Key, Peer, Update};
 
 /// Below the 30 seconds for which Linux's NAT keeps a UDP flow.
 const KEEPALIVE_SECONDS: u16 = 25;

@@ -20,8 +20,8 @@ pub(crate) use self::control::probe;
 pub(crate) use self::mesh::{Mesh, report_unproved};
 use super::topology::Topology;
 use super::vxlan;
-use crate::netlink::wireguard::{Key, Peer, Update};
-use crate::netlink::{MarkRule, Socket};
+use netlink::wireguard::{Key, Peer, Update};
+use netlink::{MarkRule, Socket};
 
 pub(crate) const DEVICE: &str = "windlass-wg";
 /// Not 51820, which a VPN on the host may use, and which is among the ephemeral ports.

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use super::DEVICE;
-use crate::netlink::wireguard::{Device, Key, Update};
+use netlink::wireguard::{Device, Key, Update};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A peer takes about 500 bytes.
