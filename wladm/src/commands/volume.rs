@@ -184,10 +184,8 @@ async fn list(host: &Host, client: &Client) -> Result<()> {
             warnings.push(format!("warning: cannot measure the use: {error:#}"));
             "?".to_owned()
         });
-        let spec = &volume.0["spec"];
-        let [class, node, size] =
-            [spec["storageClassName"].as_str(), volume.node(), spec["capacity"]["storage"].as_str()]
-                .map(|text| text.unwrap_or("-").to_owned());
+        let [class, node, size] = [volume.spec.storage_class_name.as_deref(), volume.node(), volume.size()]
+            .map(|text| text.unwrap_or("-").to_owned());
         let backup = match copies.best(volume) {
             _ if volume.node().is_none() => "-".to_owned(),
             Some(best) => {

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, Object};
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::journal::Journal;
@@ -123,24 +123,22 @@ pub(super) async fn ensure_predecessors_ready(client: &Client, pods: &[Pod]) -> 
 
 /// Whether the volume's claim is deleted already, or will be with a pod of its node.
 pub(crate) async fn loses_claim(client: &Client, volume: &Volume) -> Result<bool> {
-    let claim = objects::current_claim(client, volume).await?;
-    let metadata = &claim["metadata"];
-    if let Some([owner]) = metadata["ownerReferences"].as_array().map(Vec::as_slice)
-        && owner["kind"] == "Pod"
+    let Some(claim) = objects::current_claim(client, volume).await? else {
+        return Ok(volume.claim_uid().is_some());
+    };
+
+    if let Some([owner]) = claim.metadata.owner_references.as_deref()
+        && owner.kind == "Pod"
     {
-        let key = Key::new(
-            metadata["namespace"].as_str().unwrap_or_default(),
-            owner["name"].as_str().unwrap_or_default(),
-        );
+        let key = Key::new(claim.namespace(), &owner.name);
         return Ok(client.api::<Pod>().get(&key).await?.is_none_or(|pod| node_of(&pod) == volume.node()));
     }
-    Ok(metadata["deletionTimestamp"].is_string()
-        || claim.is_null() && volume.0["spec"]["claimRef"]["uid"].is_string())
+    Ok(claim.is_terminating())
 }
 
 /// Whether the volume's data is deleted once its node has no pods.
 pub(crate) async fn is_transient(client: &Client, volume: &Volume) -> Result<bool> {
-    Ok(volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && loses_claim(client, volume).await?)
+    Ok(volume.is_deleted_with_claim() && loses_claim(client, volume).await?)
 }
 
 /// Describes the unfinished moves that concern `node`, or any node for `None`.
@@ -167,13 +165,14 @@ pub(crate) fn is_stored_on(volume: &Volume, node: &Node) -> bool {
     if volume.is_built_in() {
         return volume.node() == Some(node.name());
     }
-    let has = |field: &str| volume.0["spec"][field].is_object();
-    (has("local") || has("hostPath")) && has("nodeAffinity") && is_accessible(volume, node)
+    let spec = &volume.spec;
+    (spec.local.is_some() || spec.host_path.is_some())
+        && spec.node_affinity.is_some()
+        && is_accessible(volume, node)
 }
 
 pub(super) fn is_accessible(volume: &Volume, node: &Node) -> bool {
-    api::decode::from_value::<PersistentVolume>(&volume.0)
-        .is_ok_and(|one| api::volume::is_accessible_from(&one, node))
+    volume.to_object().is_ok_and(|one| api::volume::is_accessible_from(&one, node))
 }
 
 /// The pods of a node that use any of the volumes.

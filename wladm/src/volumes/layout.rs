@@ -263,7 +263,7 @@ mod tests {
             read(volume, Timestamp::now(), &mut Vec::new()).is_ok()
         });
         assert!(!is_saved(&volume));
-        volume.0["spec"]["local"]["fsType"] = "ext4".into();
+        volume.set(&["spec", "local", "fsType"], "ext4");
         DirBuilder::new().mode(0o0).create(&path).unwrap();
         assert!(!is_saved(&volume), "the image is lost");
         fs::remove_dir(&path).and_then(|()| fs::create_dir(&path)).unwrap();
@@ -303,14 +303,15 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::example(root.path());
         let (mut volume, mut data) = (Volume::example(&host.volume_directory()), Vec::new());
-        volume.0["spec"]["local"]["fsType"] = "ext4".into();
-        volume.0["spec"]["capacity"]["storage"] = "16Mi".into();
+        volume.set(&["spec", "local", "fsType"], "ext4");
+        volume.set(&["spec", "capacity", "storage"], "16Mi");
         fs::write(root.path().join("f"), "x").unwrap();
         assert_eq!(tree::pack(root.path(), Timestamp::MAX, &mut data).unwrap().blocks, 2);
         let admits = |host: &Host, request: &str| {
             let claim = serde_json::json!({"spec": {"resources": {"requests": {"storage": request}}}});
             let stats = Stats { bytes: 12 << 20, ..Stats::default() };
-            let demand = Demand { stats, size: volume.enforced_size(&claim) };
+            let demand =
+                Demand { stats, size: volume.enforced_size(Some(&serde_json::from_value(claim).unwrap())) };
             Destination::new(host, &volume, false).admits(demand).map_err(|error| format!("{error:#}"))
         };
         assert!(admits(&host, "1Mi").unwrap_err().contains("a volume of 16 MiB holds at most"));

@@ -18,6 +18,7 @@ pub(crate) mod restic;
 pub(crate) mod transfer;
 
 mod demand;
+mod fields;
 mod journal;
 mod layout;
 mod placement;

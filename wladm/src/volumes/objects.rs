@@ -1,4 +1,4 @@
-//! Reads and replaces the API's objects of a volume. They stay JSON, so that no field is lost.
+//! Reads and replaces the API's objects of a volume.
 
 use anyhow::{Result, ensure};
 use client::{Client, Key, PatchKind, Target};
@@ -7,26 +7,22 @@ use serde_json::{Value, json};
 
 use super::model::Volume;
 
-/// The field of a PersistentVolume's spec that says whether its data outlasts its claim.
-pub(super) const RECLAIM_POLICY: &str = "persistentVolumeReclaimPolicy";
-
 /// The PersistentVolume of this name, if it exists.
 pub(super) async fn volume(client: &Client, name: &str) -> Result<Option<Volume>> {
-    Ok(get(client, &Target::of::<PersistentVolume>().named(name)).await?.map(Volume))
+    get(client, &Target::of::<PersistentVolume>().named(name)).await?.map(Volume::from_json).transpose()
 }
 
-/// The claim with the name of the saved volume's; null if there is none.
-pub(crate) async fn current_claim(client: &Client, saved: &Volume) -> Result<Value> {
-    let Some(key) = saved.claim() else { return Ok(Value::Null) };
-    let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-    Ok(get(client, &target).await?.unwrap_or_default())
+/// The claim with the name of the saved volume's, if there is one.
+pub(crate) async fn current_claim(client: &Client, saved: &Volume) -> Result<Option<PersistentVolumeClaim>> {
+    let Some(key) = saved.claim() else { return Ok(None) };
+    Ok(client.api::<PersistentVolumeClaim>().get(&key).await?)
 }
 
 /// Creates `new` in the place of the `present` PersistentVolume, whose path and node affinity are immutable. The data
 /// stays. In between, the claim is `Lost`, and it binds again by the volume's name.
 pub(super) async fn replace(client: &Client, present: Option<&Volume>, new: &Volume) -> Result<()> {
     let volumes = client.api::<PersistentVolume>();
-    let mut new: PersistentVolume = api::decode::from_value(&new.0)?;
+    let mut new = new.to_object()?;
 
     if let Some(present) = present {
         let key = Key::new("", present.name());
@@ -37,7 +33,7 @@ pub(super) async fn replace(client: &Client, present: Option<&Volume>, new: &Vol
             Ok(last) => {
                 // An administrator may have changed the policy since `present` was read.
                 let policy = last.spec.and_then(|spec| spec.persistent_volume_reclaim_policy);
-                if policy.as_deref() != present.0["spec"][RECLAIM_POLICY].as_str() {
+                if json!(policy) != json!(present.spec.reclaim_policy) {
                     new.spec.get_or_insert_default().persistent_volume_reclaim_policy = policy;
                 }
             }

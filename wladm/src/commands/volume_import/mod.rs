@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use api::local_volume::MOVING_TO;
 use clap::Args;
 use client::{Client, Key};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 
 use super::volume::claim_key;
@@ -98,9 +97,7 @@ impl ImportArgs {
             detached(move || Source::open(&from, &mut meter("Reading the directory".to_owned(), timeout)))
                 .await?;
         let volume = match volume.uid() {
-            "" => Volume(json!(
-                client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.0)?).await?
-            )),
+            "" => volume.create(&client).await?,
             _ => volume,
         };
 
@@ -124,8 +121,8 @@ impl ImportArgs {
             upload.commit().await.with_context(|| format!("cannot complete the import of {key}"))?;
         self.print(&key, node, &report, replaced.as_deref());
 
-        let imported = Volume(json!({"metadata": {"annotations": {IMPORTING: null}}})).with_history(&history);
-        let recorded = volume.patch(&client, imported.0).await;
+        let imported = Volume::recording(json!({"metadata": {"annotations": {IMPORTING: null}}}), &history);
+        let recorded = volume.patch(&client, imported).await;
         recorded
             .map(drop)
             .context("cannot record the import in the PersistentVolume: repeat it with --overwrite")
@@ -150,8 +147,7 @@ impl ImportArgs {
         let present =
             present.with_context(|| format!("cannot update the PersistentVolume {}", volume.name()))?;
 
-        let hold = |volume: &Volume| volume.0["metadata"]["annotations"][MOVING_TO].clone();
-        let is_newly_held = hold(&present).is_string() && hold(&present) != hold(volume);
+        let is_newly_held = present.moving_to().is_some() && present.moving_to() != volume.moving_to();
         ensure!(!present.is_terminating() && present.claim().is_some() && !is_newly_held, CHANGED);
         Ok(())
     }

@@ -3,21 +3,28 @@
 use anyhow::{Context, Result, bail, ensure};
 use api::local_volume::PROVISIONER;
 use api::quantity::{Notation, Quantity};
-use client::{Client, Key, ListOptions, Object, Target};
+use api::volume::SELECTED_NODE;
+use client::{Client, Key, ListOptions, Object};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::ImportArgs;
 use crate::volumes::import::Existing;
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{Survey, Verdict, is_volume_name};
-use crate::volumes::model::{IMPORTING, Volume};
-use crate::volumes::objects;
+use crate::volumes::model::{IMPORTING, Volume, requested_size, volume_name};
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// The smallest size that the provisioner enforces.
 const MIN_ENFORCED_BYTES: i64 = 16 << 20;
+
+/// What a claim asks for, or a volume has.
+struct Storage<'a> {
+    size: Option<&'a str>,
+    class: Option<&'a str>,
+    access_modes: Option<&'a [String]>,
+}
 
 impl ImportArgs {
     /// The claim's volume, which is yet to be created if it has no UID, and what the import replaces.
@@ -27,20 +34,20 @@ impl ImportArgs {
         survey: &Survey,
         key: &Key,
     ) -> Result<(Volume, Existing)> {
-        let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-        let claim = objects::get(client, &target).await?.unwrap_or_default();
-        ensure!(claim["metadata"]["deletionTimestamp"].is_null(), "the claim {key} is being deleted");
-        let name = self.wanted_name(key, &claim)?;
+        let claim = client.api::<PersistentVolumeClaim>().get(key).await?;
+        let claim = claim.as_ref();
+        ensure!(!claim.is_some_and(Object::is_terminating), "the claim {key} is being deleted");
+        let name = self.wanted_name(key, claim)?;
 
         let Some(volume) = survey.volumes.iter().find(|volume| volume.claim().as_ref() == Some(key)) else {
             match name {
                 Some(name) => ensure_free(survey, name)?,
                 None => ensure!(
-                    claim["metadata"]["annotations"][api::volume::SELECTED_NODE].is_null(),
+                    claim.and_then(|claim| claim.metadata.annotations.as_ref()?.get(SELECTED_NODE)).is_none(),
                     "the claim {key} is waiting for another volume: delete it and its pods, and import first"
                 ),
             }
-            return Ok((self.new_volume(client, survey, key, &claim).await?, Existing::Nothing));
+            return Ok((self.new_volume(client, survey, key, claim).await?, Existing::Nothing));
         };
         if let Some(name) = name.filter(|name| *name != volume.name()) {
             bail!(
@@ -65,21 +72,29 @@ impl ImportArgs {
         let mut volume = volume.clone();
         if let Some(size) = &self.size
             && volume.is_importing()
-            && claim.is_null()
+            && claim.is_none()
         {
             let capacity = json!({"storage": capacity(Some(size), volume.is_sized())?});
             volume = volume.patch(client, json!({"spec": {"capacity": capacity}})).await?;
         }
 
-        let spec = &volume.0["spec"];
+        let storage = Storage {
+            size: volume.size(),
+            class: volume.spec.storage_class_name.as_deref(),
+            access_modes: volume.spec.access_modes.as_deref(),
+        };
         let object = format!("the PersistentVolume {}", volume.name());
-        self.ensure_agreement(&spec["capacity"]["storage"], spec, &object)?;
+        self.ensure_agreement(&storage, &object)?;
         Ok((volume, existing))
     }
 
     /// The name that the PersistentVolume must have for the claim to bind to it, if any.
-    fn wanted_name<'a>(&'a self, key: &Key, claim: &'a Value) -> Result<Option<&'a str>> {
-        let pinned = claim["spec"]["volumeName"].as_str().filter(|name| !name.is_empty());
+    fn wanted_name<'a>(
+        &'a self,
+        key: &Key,
+        claim: Option<&'a PersistentVolumeClaim>,
+    ) -> Result<Option<&'a str>> {
+        let pinned = claim.and_then(volume_name).filter(|name| !name.is_empty());
         let flag = self.volume_name.as_deref();
         ensure!(pinned.zip(flag).is_none_or(|(a, b)| a == b), "--volume-name contradicts the claim {key}");
         Ok(pinned.or(flag))
@@ -109,39 +124,51 @@ impl ImportArgs {
     }
 
     /// Fails if a flag contradicts an object that exists.
-    fn ensure_agreement(&self, size: &Value, spec: &Value, object: &str) -> Result<()> {
+    fn ensure_agreement(&self, existing: &Storage<'_>, object: &str) -> Result<()> {
         let bytes = |text: &str| Quantity::parse(text).ok().map(|size| size.value().max(MIN_ENFORCED_BYTES));
-        let modes = spec["accessModes"].as_array().map_or(&[][..], Vec::as_slice);
+        let modes = existing.access_modes.unwrap_or_default();
+
         for (flag, agrees) in [
             (
                 "size",
-                self.size.as_deref().is_none_or(|wanted| bytes(wanted) == size.as_str().and_then(bytes)),
+                self.size.as_deref().is_none_or(|wanted| bytes(wanted) == existing.size.and_then(bytes)),
             ),
-            ("class", self.class.as_ref().is_none_or(|wanted| spec["storageClassName"] == *wanted)),
-            ("access-mode", self.access_mode.iter().all(|wanted| modes.contains(&json!(wanted)))),
+            ("class", self.class.as_deref().is_none_or(|wanted| existing.class == Some(wanted))),
+            ("access-mode", self.access_mode.iter().all(|wanted| modes.contains(wanted))),
         ] {
             ensure!(agrees, "--{flag} contradicts {object}");
         }
         Ok(())
     }
 
-    async fn new_volume(&self, client: &Client, survey: &Survey, key: &Key, claim: &Value) -> Result<Volume> {
-        let mut wanted = claim["spec"].clone();
-        if claim.is_null() {
-            let size = self.size.as_ref().with_context(|| {
+    async fn new_volume(
+        &self,
+        client: &Client,
+        survey: &Survey,
+        key: &Key,
+        claim: Option<&PersistentVolumeClaim>,
+    ) -> Result<Volume> {
+        let all_modes = ["ReadWriteOnce", "ReadWriteMany", "ReadOnlyMany"].map(str::to_owned);
+        let claim_spec = claim.and_then(|claim| claim.spec.as_ref());
+        let wanted = if let Some(claim) = claim {
+            Storage {
+                size: requested_size(claim),
+                class: claim_spec.and_then(|spec| spec.storage_class_name.as_deref()),
+                access_modes: claim_spec.and_then(|spec| spec.access_modes.as_deref()),
+            }
+        } else {
+            let size = self.size.as_deref().with_context(|| {
                 format!("there is no claim {key}. If you will create it later, add --size")
             })?;
-            let modes = match &self.access_mode[..] {
-                [] => json!(["ReadWriteOnce", "ReadWriteMany", "ReadOnlyMany"]),
-                modes => json!(modes),
-            };
-            wanted = json!({"resources": {"requests": {"storage": size}}, "storageClassName": self.class, "accessModes": modes});
-        }
-        let request = &wanted["resources"]["requests"]["storage"];
-        self.ensure_agreement(request, &wanted, &format!("the claim {key}"))?;
-        ensure!(wanted["volumeMode"] != "Block", "the claim {key} wants a block device");
+            let modes = if self.access_mode.is_empty() { &all_modes[..] } else { &self.access_mode[..] };
+            Storage { size: Some(size), class: self.class.as_deref(), access_modes: Some(modes) }
+        };
 
-        let class = local_class(client, wanted["storageClassName"].as_str()).await?;
+        self.ensure_agreement(&wanted, &format!("the claim {key}"))?;
+        let mode = claim_spec.and_then(|spec| spec.volume_mode.as_deref());
+        ensure!(mode != Some("Block"), "the claim {key} wants a block device");
+
+        let class = local_class(client, wanted.class).await?;
         let is_sized = class
             .parameters
             .as_ref()
@@ -150,14 +177,14 @@ impl ImportArgs {
         let policy = self.reclaim_policy.as_ref().or(class.reclaim_policy.as_ref());
 
         // With the provisioner's own name for it, only one of the two creates the volume.
-        let uid = claim["metadata"]["uid"].as_str();
+        let uid = claim.and_then(|claim| claim.metadata.uid.as_deref());
         let name = match self.wanted_name(key, claim)? {
             Some(name) => name.to_owned(),
             None => format!("pvc-{}", uid.map_or_else(random_uid, str::to_owned)),
         };
         let spec = json!({
-            "accessModes": wanted["accessModes"],
-            "capacity": {"storage": capacity(request.as_str(), is_sized)?},
+            "accessModes": wanted.access_modes,
+            "capacity": {"storage": capacity(wanted.size, is_sized)?},
             "claimRef": {"namespace": key.namespace, "name": key.name, "uid": uid},
             "local": {"fsType": is_sized.then_some("ext4")},
             "mountOptions": class.mount_options,
@@ -169,8 +196,8 @@ impl ImportArgs {
         if let Some(why) = survey.silence(node.name()) {
             bail!("the volumes on {} are unknown: {why}", node.name());
         }
-        let mut volume = Volume::provisioned(&name, spec).relocated(&node, &survey.directory.join(&name));
-        volume.0["metadata"]["annotations"][IMPORTING] = "true".into();
+        let mut volume = Volume::provisioned(&name, spec)?.relocated(&node, &survey.directory.join(&name));
+        volume.metadata.annotations.insert(IMPORTING, "true");
         Ok(volume)
     }
 

@@ -16,7 +16,7 @@ pub(super) async fn warn(client: &Client, volume: &Volume, reason: &str, message
         "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": "backup."},
         "involvedObject": {
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-            "namespace": claim.namespace, "name": claim.name, "uid": volume.0["spec"]["claimRef"]["uid"],
+            "namespace": claim.namespace, "name": claim.name, "uid": volume.claim_uid(),
         },
         "type": "Warning", "reason": reason, "message": excerpt(message.trim_end()),
         "source": {"component": "wladm"}, "count": 1, "firstTimestamp": now, "lastTimestamp": now,

@@ -385,8 +385,8 @@ mod tests {
         let places = [("w1", "a"), ("w1", "a"), ("w1", "a"), ("w1", "b"), ("w2", "b")];
         let groups = (0..).zip(places).map(|(number, (node, namespace))| {
             let mut volume = volume(namespace);
-            volume.0["metadata"]["name"] = format!("pvc-{number}").into();
-            volume.0["metadata"]["annotations"][api::local_volume::NODE] = node.into();
+            volume.set(&["metadata", "name"], format!("pvc-{number}"));
+            volume.set(&["metadata", "annotations", api::local_volume::NODE], node);
             vec![volume]
         });
         let plan = Plan { groups: groups.collect() };

@@ -90,7 +90,7 @@ impl Shares {
 
 /// The namespace that answers for a volume, also after its claim is gone.
 pub(super) fn owner(volume: &Volume) -> &str {
-    volume.0["spec"]["claimRef"]["namespace"].as_str().unwrap_or_default()
+    volume.spec.claim_ref.as_ref().and_then(|claim| claim.namespace.as_deref()).unwrap_or_default()
 }
 
 /// The bytes of the volumes. One that cannot be measured will hardly be copied either.
@@ -114,7 +114,7 @@ pub(super) mod tests {
     /// A volume of a claim in `namespace`.
     pub(crate) fn volume(namespace: &str) -> Volume {
         let mut volume = Volume::example("/volumes".as_ref());
-        volume.0["spec"]["claimRef"]["namespace"] = namespace.into();
+        volume.set(&["spec", "claimRef", "namespace"], namespace);
         volume
     }
 

@@ -295,7 +295,7 @@ async fn change_hold(client: &Client, volume: &Volume, mut patch: Value) -> Resu
             return Ok(false);
         }
 
-        patch["metadata"]["resourceVersion"] = present.0["metadata"]["resourceVersion"].clone();
+        patch["metadata"]["resourceVersion"] = present.metadata.resource_version.clone().into();
         let Err(error) = present.patch(client, patch.clone()).await else { return Ok(true) };
 
         let has_changed = error
@@ -325,7 +325,11 @@ mod tests {
     #[test]
     fn only_the_hold_of_a_restore_forbids_a_stop() {
         for (hold, is_allowed) in [(Hold::Restore, false), (Hold::Backup, true), (Hold::Move, true)] {
-            assert_eq!(ensure_verified(&Volume(Volume::held(hold, "w1"))).is_ok(), is_allowed, "{hold:?}");
+            assert_eq!(
+                ensure_verified(&Volume::from_json(Volume::held(hold, "w1")).unwrap()).is_ok(),
+                is_allowed,
+                "{hold:?}"
+            );
         }
     }
 }

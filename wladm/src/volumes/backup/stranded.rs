@@ -119,7 +119,7 @@ pub(crate) async fn forget_returned(client: &Client) -> Result<()> {
         }
 
         let mut patch = unrecorded();
-        patch["metadata"]["resourceVersion"] = volume.0["metadata"]["resourceVersion"].clone();
+        patch["metadata"]["resourceVersion"] = volume.metadata.resource_version.clone().into();
         volume.patch(client, patch).await?;
     }
     Ok(())
@@ -127,10 +127,11 @@ pub(crate) async fn forget_returned(client: &Client) -> Result<()> {
 
 impl Stop {
     fn recorded(volume: &Volume) -> Option<Self> {
-        let metadata = &volume.0["metadata"];
-        let text = metadata["annotations"][STRANDED]
-            .as_str()
-            .filter(|_| metadata["labels"][STRANDED].is_string())?;
+        if !volume.metadata.labels.contains(STRANDED) {
+            return None;
+        }
+
+        let text = volume.metadata.annotations.get(STRANDED)?;
         let pods: Vec<Pod> = serde_json::from_str(text).ok()?;
 
         (!pods.is_empty() && volume.claim().is_some()).then(|| Self { volumes: vec![volume.clone()], pods })
@@ -238,7 +239,7 @@ mod tests {
     #[test]
     fn a_recorded_pod_is_missing_until_it_is_replaced_or_no_longer_wanted() {
         let mut volume = Volume::example("/volumes".as_ref());
-        volume.0["metadata"] = record(&volume, &[pod("old", "True")])["metadata"].take();
+        volume.metadata = Volume::from_json(record(&volume, &[pod("old", "True")])).unwrap().metadata;
         let stopped = Stop::recorded(&volume).unwrap().pods;
 
         let set = |replicas: u32| Some(json!({"metadata": {"uid": "1"}, "spec": {"replicas": replicas}}));

@@ -76,7 +76,7 @@ impl Directory {
         let Some((name, stored)) = archives.find(|(name, _)| name.created <= self.now) else { return false };
 
         // The PersistentVolume's time is rounded down to a second.
-        let created = volume.0["metadata"]["creationTimestamp"].as_str();
+        let created = volume.metadata.creation_timestamp.as_deref();
         let created = created.and_then(|text| text.parse::<Timestamp>().ok());
         created.is_some_and(|created| created.as_second() < name.created.as_second())
             && name.reason.ends_with(VOLUMES)
@@ -142,7 +142,7 @@ mod tests {
             let mut directory = Directory { now: Timestamp::now(), ..Directory::default() };
             directory.add("cp1", true, holdings);
             let mut volume = Volume::example("/volumes".as_ref());
-            volume.0["metadata"]["creationTimestamp"] = created.into();
+            volume.set(&["metadata", "creationTimestamp"], created);
 
             let warnings = directory.warnings(&cluster, &[volume]);
             let reasons = Vec::from_iter(warnings.iter().map(|warning| warning.reason.to_string()));

@@ -98,9 +98,9 @@ pub(super) fn retention(keep: usize, existing: &str) -> Retention {
 /// The volume `db1`, on `node`.
 pub(super) fn database(node: &str) -> Volume {
     let mut volume = Volume::example(Path::new("/v"));
-    volume.0["metadata"]["name"] = "pvc-db1".into();
-    volume.0["metadata"]["annotations"]["local.windlass.dev/node"] = node.into();
-    volume.0["spec"]["claimRef"]["name"] = "db".into();
+    volume.set(&["metadata", "name"], "pvc-db1");
+    volume.set(&["metadata", "annotations", "local.windlass.dev/node"], node);
+    volume.set(&["spec", "claimRef", "name"], "db");
     volume
 }
 
@@ -354,7 +354,7 @@ fn status_warns_once_of_all_volumes_without_a_copy_elsewhere() {
 fn volumes_of_one_workload_come_from_one_archive_if_it_has_all_consistent() {
     let (_root, [host, _]) = control_planes();
     let mut group = [database("w1"), database("w1")];
-    group[1].0["metadata"]["name"] = "pvc-wal1".into();
+    group[1].set(&["metadata", "name"], "pvc-wal1");
     let common = || directory(&[&host]).common_archive(&group).map(|name| name.created);
 
     plant(&host, 2, "db1? wal1");
@@ -467,7 +467,7 @@ fn a_restored_volume_learns_its_history_from_the_newest_verified_copy() {
     let (_root, [host, _]) = control_planes();
     let recovered = History::default().then(Kind::Recovery, "w2", None, &["w1"]);
     let mut volume = database("w1");
-    volume.0["metadata"]["labels"] = Volume::unverified(None)["metadata"]["labels"].take();
+    volume.set(&["metadata", "labels"], Volume::unverified(None)["metadata"]["labels"].take());
 
     for (number, history, unverified, expected) in [
         (1, &recovered, false, &recovered),

@@ -47,7 +47,7 @@ impl Upload {
         strip_components: usize,
     ) -> Result<Self> {
         let stats = source.scan().map(|scan| scan.stats).unwrap_or_default();
-        let size = volume.enforced_size(&current_claim(&transfers.client, &volume).await?);
+        let size = volume.enforced_size(current_claim(&transfers.client, &volume).await?.as_ref());
         let node = volume.node().context("it is not a local volume of a built-in class")?.to_owned();
         let request = ImportRequest { volume, existing, demand: Demand { stats, size }, strip_components };
 

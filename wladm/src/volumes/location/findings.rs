@@ -296,7 +296,7 @@ impl Survey {
         };
 
         let delete = match volume.claim() {
-            Some(claim) if volume.0["spec"]["claimRef"]["uid"].is_string() || !volume.is_importing() => {
+            Some(claim) if volume.claim_uid().is_some() || !volume.is_importing() => {
                 command!("wlctl delete pvc {} -n {}", claim.name, claim.namespace)
             }
             _ => command!("wlctl delete pv {}", volume.name()),
@@ -429,14 +429,14 @@ fn kept(volume: &Volume) -> Option<Finding> {
             "a restore brought back its deletion",
             format!("run `{}`", command!("wlctl patch pv {} -p {}", name, patch)),
         )
-    } else if volume.is_being_reclaimed() && volume.0["status"]["reason"] == "NeverBound" {
+    } else if volume.is_being_reclaimed() && volume.has_missed_claim() {
         ("it was created for a claim that was already gone", "empty its directory".to_owned())
     } else {
         return None;
     };
 
-    let claim =
-        ["namespace", "name"].map(|field| volume.0["spec"]["claimRef"][field].as_str().unwrap_or("default"));
+    let claim = volume.spec.claim_ref.clone().unwrap_or_default();
+    let claim = [&claim.namespace, &claim.name].map(|field| field.as_deref().unwrap_or("default"));
     let reuse = match volume.node() {
         Some(node) => {
             format!(

@@ -57,12 +57,11 @@ pub(crate) struct Claim {
 
 impl Claim {
     pub(crate) fn of(volume: &Volume) -> Option<Self> {
-        let spec = &volume.0["spec"];
         Some(Self {
             name: volume.claim().map(|_| volume.label())?,
-            class: spec["storageClassName"].as_str().unwrap_or_default().to_owned(),
-            size: spec["capacity"]["storage"].as_str()?.to_owned(),
-            modes: Vec::deserialize(&spec["accessModes"]).ok()?,
+            class: volume.spec.storage_class_name.clone().unwrap_or_default(),
+            size: volume.size()?.to_owned(),
+            modes: volume.spec.access_modes.clone()?,
         })
     }
 }

@@ -69,7 +69,7 @@ fn directories<'a>(
 ) -> impl Iterator<Item = (&'a Volume, &'a Path)> {
     let claimed = survey.volumes.iter().filter(|volume| volume.is_built_in() && volume.claim().is_some());
     claimed
-        .filter_map(|volume| Some((volume, Path::new(volume.0["spec"]["hostPath"]["path"].as_str()?))))
+        .filter_map(|volume| Some((volume, Path::new(volume.spec.host_path.as_ref()?.path.as_deref()?))))
         .filter(move |(_, path)| path.parent() == Some(mount_point))
 }
 

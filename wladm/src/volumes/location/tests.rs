@@ -126,7 +126,7 @@ fn an_archive_fills_a_volume_only_if_no_disk_may_have_newer_data() {
         ("off, staged:1", false, true),
     ] {
         let mut survey = Survey::example(nodes);
-        survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();
+        survey.volumes[0].set(&["metadata", "labels", UNVERIFIED], is_restored.then_some("true"));
         assert_eq!(survey.objection_to_restore(&survey.volumes[0], &[]).is_none(), may_fill, "{nodes}");
     }
 }
@@ -137,8 +137,8 @@ fn the_data_of_a_recreated_claim_comes_before_an_archive() {
         [("none, data claimed", false), ("none, empty claimed", true), ("none, data", true)]
     {
         let mut survey = Survey::example(nodes);
-        survey.volumes[0].0["metadata"]["name"] = "pvc-0".into();
-        survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
+        survey.volumes[0].set(&["metadata", "name"], "pvc-0");
+        survey.volumes[0].set(&["spec", "local", "path"], "/v/pvc-0");
         let remedy = survey.misplaced(&survey.volumes[0]).unwrap().failure.remedy;
 
         assert_eq!(survey.objection_to_restore(&survey.volumes[0], &[]).is_none(), may_fill, "{nodes}");
@@ -152,10 +152,9 @@ fn no_remedy_deletes_a_claim_whose_node_is_only_silent() {
         [("off, data claimed", false), ("off, data claimed", true), ("old, data claimed", true)]
     {
         let mut survey = Survey::example(nodes);
-        let metadata = &mut survey.volumes[0].0["metadata"];
-        metadata["name"] = "pvc-0".into();
-        metadata["labels"][UNVERIFIED] = is_restored.then_some("true").into();
-        survey.volumes[0].0["spec"]["local"]["path"] = "/v/pvc-0".into();
+        survey.volumes[0].set(&["metadata", "name"], "pvc-0");
+        survey.volumes[0].set(&["metadata", "labels", UNVERIFIED], is_restored.then_some("true"));
+        survey.volumes[0].set(&["spec", "local", "path"], "/v/pvc-0");
 
         let objection = survey.objection_to_restore(&survey.volumes[0], &[]);
         assert_eq!(objection.is_some(), is_restored, "{nodes}");
@@ -182,7 +181,7 @@ fn a_copy_that_a_recovery_gave_up_comes_after_all_others() {
         let target = if lost == "w1" { "w2" } else { "w1" };
         let history = History::default().then(Kind::Recovery, target, None, &[lost]);
         survey.volumes[0] = survey.volumes[0].clone().with_history(&history);
-        survey.volumes[0].0["metadata"]["labels"][UNVERIFIED] = is_restored.then_some("true").into();
+        survey.volumes[0].set(&["metadata", "labels", UNVERIFIED], is_restored.then_some("true"));
 
         let volume = &survey.volumes[0];
         assert_eq!(format!("{:?}", survey.verdict(volume)), expected, "{nodes}");
@@ -207,7 +206,7 @@ fn a_damaged_record_hides_no_volume() {
 #[test]
 fn data_without_a_volume_is_named_unless_it_changed_during_the_survey() {
     let mut survey = Survey::example("data claimed, empty");
-    survey.volumes[0].0["metadata"] = json!({"name": "an-administrators"});
+    survey.volumes[0].set(&["metadata"], json!({"name": "an-administrators"}));
     assert!(survey.findings().is_empty());
 
     survey.volumes.clear();
@@ -223,9 +222,8 @@ fn data_without_a_volume_is_named_unless_it_changed_during_the_survey() {
 fn shared_directories_are_compared_with_their_volumes() {
     let root = tempfile::tempdir().unwrap();
     let mut survey = Survey::example("none");
-    let spec = &mut survey.volumes[0].0["spec"];
-    spec["local"].take();
-    spec["hostPath"] = json!({"path": root.path().join("pvc-1")});
+    survey.volumes[0].spec.local = None;
+    survey.volumes[0].set(&["spec", "hostPath"], json!({"path": root.path().join("pvc-1")}));
     let reasons = |name: &str| {
         let found = shared::compare(&survey, root.path(), &[(name.to_owned(), root.path().join(name))]);
         Vec::from_iter(found.into_iter().map(|finding| finding.failure.reason))

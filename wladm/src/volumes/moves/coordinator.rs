@@ -10,7 +10,6 @@ use super::rsync::Pass;
 use super::steps::Step;
 use crate::volumes::journal::{Journal, Phase};
 use crate::volumes::model::Volume;
-use crate::volumes::objects::RECLAIM_POLICY;
 
 /// The API and the agents. A call that fails may have taken effect, or may still do so.
 pub(super) trait Cluster {
@@ -183,7 +182,7 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
                     present.name()
                 ),
             }
-            journal.volumes[index].0["spec"][RECLAIM_POLICY] = present.0["spec"][RECLAIM_POLICY].clone();
+            journal.volumes[index].spec.reclaim_policy.clone_from(&present.spec.reclaim_policy);
             // This fails if the outcome has been stored since, and keeps a late request from storing it.
             cluster.save(journal).await?;
         }
@@ -192,7 +191,7 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
         if !journal.is_repair && node.name() == journal.target && old.node() != Some(node.name()) {
             new = new.with_history(&old.history().moved(&journal.source, &journal.target));
         }
-        new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();
+        new.metadata.annotations.insert(MOVING_TO, node.name());
         cluster.replace_volume(present.as_ref(), &new).await?;
     }
     Ok(())
@@ -200,28 +199,23 @@ async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &N
 
 /// Updates the journal's copy of a PersistentVolume. The status stays, since `present` may be new and have none yet.
 fn refresh(recorded: &mut Volume, present: &Volume) {
-    let status = recorded.0["status"].take();
+    let status = recorded.status.take();
     *recorded = present.clone();
-    recorded.0["status"] = status;
+    recorded.status = status;
 }
 
 /// Makes the new PersistentVolumes count as bound if the old ones did. Otherwise no kubelet would erase the data of a
 /// claim that was deleted before the binder saw its new volume.
 async fn inherit_bindings(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
-    for old in journal.volumes.iter().filter(|old| was_bound(old)) {
+    for old in journal.volumes.iter().filter(|old| old.was_bound()) {
         if let Some(new) = cluster.volume(old.name()).await?
-            && !was_bound(&new)
-            && new.0["spec"]["claimRef"]["uid"] == old.0["spec"]["claimRef"]["uid"]
+            && !new.was_bound()
+            && new.claim_uid() == old.claim_uid()
         {
             cluster.set_bound(&new).await?;
         }
     }
     Ok(())
-}
-
-fn was_bound(volume: &Volume) -> bool {
-    let status = &volume.0["status"];
-    status["phase"] == "Bound" || status["phase"] == "Released" && status["reason"] != "NeverBound"
 }
 
 /// The current state of the source's PersistentVolumes; `None` if one is being deleted, gone or replaced.

@@ -177,8 +177,10 @@ impl Group<'_> {
 
         for class in &inventory.classes {
             let terms = class.allowed_topologies.as_deref().unwrap_or_default();
-            let is_used =
-                self.volumes.iter().any(|volume| volume.0["spec"]["storageClassName"] == class.name());
+            let is_used = self
+                .volumes
+                .iter()
+                .any(|volume| volume.spec.storage_class_name.as_deref() == Some(class.name()));
             let is_allowed = terms.iter().any(|term| {
                 let mut required = term.match_label_expressions.iter().flatten();
                 required.all(|label| {

@@ -113,10 +113,10 @@ fn a_template_ties_volumes_together_while_it_can_create_pods() {
 fn the_replicas_of_an_idle_stateful_set_stay_whole_and_apart() {
     let mut inventory = cluster(&[]);
     let mut other = inventory.volumes[0].relocated(&inventory.nodes[1], "/pvc-3".as_ref());
-    other.0["metadata"]["name"] = "pvc-3".into();
+    other.set(&["metadata", "name"], "pvc-3");
     inventory.volumes.push(other);
     for (volume, claim) in inventory.volumes.iter_mut().zip(["data-db-0", "log-db-0", "data-db-1"]) {
-        volume.0["spec"]["claimRef"]["name"] = claim.into();
+        volume.set(&["spec", "claimRef", "name"], claim);
     }
     let claims =
         "spec: {replicas: 0, volumeClaimTemplates: [{metadata: {name: data}}, {metadata: {name: log}}]}";

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use api::quantity::{Notation, Quantity};
-use client::{Client, Key, Target};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use client::{Client, Key, Object};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 use super::repair::{Repairer, caught_up};
@@ -13,9 +13,8 @@ use crate::volumes::history::Kind;
 use crate::volumes::location::record::Claim;
 use crate::volumes::location::report::Contents;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Replica, Silence, Survey};
-use crate::volumes::model::{REPRIEVED, Volume};
+use crate::volumes::model::{REPRIEVED, Volume, requested_size, volume_name};
 use crate::volumes::moves::steps::Step;
-use crate::volumes::objects;
 
 /// The capacity of a directory whose claim is unknown. It is not enforced.
 const DEFAULT_SIZE: &str = "1Gi";
@@ -48,7 +47,7 @@ impl Adoption {
                 let recorded =
                     survey.holding(&self.node, name).and_then(|holding| holding.record.claim.as_ref());
                 let spec = new_spec(replica.contents, recorded);
-                Volume::provisioned(name, spec).relocated(&node, &survey.directory.join(name))
+                Volume::provisioned(name, spec)?.relocated(&node, &survey.directory.join(name))
             }
         };
 
@@ -59,10 +58,8 @@ impl Adoption {
         }
         if survey.volume(name).is_none() {
             // Reserved from the start, or any pending claim could bind it.
-            volume.0["spec"]["claimRef"] = reservation["spec"]["claimRef"].clone();
-            let created =
-                client.api::<PersistentVolume>().create(&api::decode::from_value(&volume.0)?).await?;
-            volume = Volume(json!(created));
+            volume.spec.claim_ref = serde_json::from_value(reservation["spec"]["claimRef"].clone())?;
+            volume = volume.create(client).await?;
         }
         let volume = volume.patch(client, reservation).await?;
         let rivals = survey.rivals(name, &self.node);
@@ -144,15 +141,13 @@ impl Adoption {
         else {
             return Ok(json!({}));
         };
-        let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-        let claim = objects::get(client, &target).await?.unwrap_or_default();
-        let wanted = &claim["spec"];
+        let claim = client.api::<PersistentVolumeClaim>().get(key).await?;
         ensure!(
-            wanted["volumeName"].as_str().is_none_or(|bound| bound.is_empty() || bound == self.volume),
+            claim.as_ref().and_then(volume_name).is_none_or(|bound| bound.is_empty() || bound == self.volume),
             "the claim {key} has another volume: give --claim a new name"
         );
         ensure!(
-            claim["metadata"]["deletionTimestamp"].is_null(),
+            !claim.as_ref().is_some_and(Object::is_terminating),
             "the claim {key} is being deleted: wait for that"
         );
 
@@ -161,13 +156,12 @@ impl Adoption {
             "claimRef": {"namespace": key.namespace, "name": key.name, "uid": null, "resourceVersion": null},
             "persistentVolumeReclaimPolicy": "Retain",
         });
-        if !claim.is_null() {
-            spec["accessModes"] = wanted["accessModes"].clone();
-            let request = &wanted["resources"]["requests"]["storage"];
-            let bytes =
-                request.as_str().and_then(|text| Quantity::parse(text).ok()).unwrap_or_default().value();
+        if let Some(claim) = &claim {
+            spec["accessModes"] = json!(claim.spec.as_ref().and_then(|wanted| wanted.access_modes.as_ref()));
+            let request = requested_size(claim);
+            let bytes = request.and_then(|text| Quantity::parse(text).ok()).unwrap_or_default().value();
             if !matches!(replica.contents, Contents::Image(size) if size >= bytes.unsigned_abs()) {
-                spec["capacity"]["storage"] = request.clone();
+                spec["capacity"]["storage"] = request.into();
             }
         }
         Ok(json!({"metadata": {"annotations": {REPRIEVED: null}}, "spec": spec}))
@@ -179,7 +173,7 @@ impl Adoption {
             println!("{} keeps its copy, unused.", rival.node);
         }
         if let Some(claim) = self.claim.as_ref().filter(|_| !is_bound(volume)) {
-            let size = volume.0["spec"]["capacity"]["storage"].as_str().unwrap_or_default();
+            let size = volume.size().unwrap_or_default();
             println!(
                 "It is reserved for the claim {claim}, with the reclaim policy Retain. Unless that claim exists, create \
                  it with a request of at most {size}."
@@ -189,7 +183,7 @@ impl Adoption {
 }
 
 fn is_bound(volume: &Volume) -> bool {
-    volume.claim().is_some() && volume.0["spec"]["claimRef"]["uid"].is_string()
+    volume.claim().is_some() && volume.claim_uid().is_some()
 }
 
 /// The spec of a PersistentVolume for data that has none, without its node, path and claim.

@@ -266,7 +266,7 @@ impl<'a> Failover<'a> {
             Journal::abandon_deferred(self.client, &recorded).await?;
 
             if is_in_place {
-                recorded.patch(self.client, Volume(Volume::unheld()).with_history(&history).0).await?;
+                recorded.patch(self.client, Volume::recording(Volume::unheld(), &history)).await?;
                 return self.await_pods_of(&recorded).await;
             }
 

@@ -164,7 +164,7 @@ impl<'a> Repairer<'a> {
 
         // First, so that an agent goes on if this process dies.
         let volume =
-            volume.patch(self.client, Volume(Volume::unverified(chosen)).with_history(history).0).await?;
+            volume.patch(self.client, Volume::recording(Volume::unverified(chosen), history)).await?;
         self.install(&volume, replica).await?;
         if volume.node() == Some(replica.node) && !volume.is_terminating() {
             return Ok(());
@@ -262,7 +262,7 @@ impl<'a> Repairer<'a> {
         // The pods need not wait for another node to set its copy aside.
         let history = caught_up(survey, volume, home);
         let patch = if volume.awaits_verification() { Volume::unheld() } else { json!({}) };
-        let volume = &volume.patch(self.client, Volume(patch).with_history(&history).0).await?;
+        let volume = &volume.patch(self.client, Volume::recording(patch, &history)).await?;
         self.replace_stranded_pods(volume, notify).await?;
 
         // The copies that the user has decided against are fenced as in a move, so a later restore follows the choice.

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, ListOptions, PatchKind, Target};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::{Value, json};
 
 use super::plan::{Home, VolumeArgs};
@@ -19,7 +19,7 @@ use crate::volumes::demand::Demand;
 use crate::volumes::history::{History, Kind, Predecessor};
 use crate::volumes::journal::Journal;
 use crate::volumes::location::{RESPONSE_TIMEOUT, Survey, Verdict};
-use crate::volumes::model::Volume;
+use crate::volumes::model::{Volume, volume_name};
 use crate::volumes::objects::{self, current_claim};
 use crate::volumes::restic;
 use crate::volumes::transfer::tree::Stats;
@@ -73,7 +73,7 @@ fn restore(
     }
     let (client, runtime) = (transfers.client.clone(), transfers.runtime.clone());
     let claim = runtime.block_on(current_claim(&client, entry.volume()))?;
-    let (volume, exists) = runtime.block_on(current_volume(&client, entry.volume(), &claim))?;
+    let (volume, exists) = runtime.block_on(current_volume(&client, entry.volume(), claim.as_ref()))?;
     let current = volume.node().context("the claim's volume is no longer a built-in local one")?;
     let node = args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
     let needs_object = node != current || !exists;
@@ -121,9 +121,9 @@ fn restore(
 
     let is_choice = node != current || objection.is_some() || volume.is_unverified();
     let patch =
-        Volume(if is_choice { Volume::unverified(Some(node)) } else { json!({}) }).with_history(&history);
+        Volume::recording(if is_choice { Volume::unverified(Some(node)) } else { json!({}) }, &history);
     let key = Key::new("", volume.name());
-    runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &patch.0))?;
+    runtime.block_on(client.api::<PersistentVolume>().patch(&key, PatchKind::Merge, &patch))?;
 
     if volume.is_sized() {
         result += "; its next pod waits until the kubelet has copied it into an image of the claim's size";
@@ -181,7 +181,7 @@ impl Delivery {
     ) -> Result<Option<Self>> {
         let stats = entry.copy().context("the backup did not save it")?.stats;
         let claim = transfers.runtime.block_on(current_claim(&transfers.client, volume))?;
-        let demand = Demand { stats, size: volume.enforced_size(&claim) };
+        let demand = Demand { stats, size: volume.enforced_size(claim.as_ref()) };
 
         let request = Request::Restore { volume: volume.clone(), overwrite, demand };
         Ok(transfers.offer(node, &request)?.map(|upload| Self { upload, stats }))
@@ -194,10 +194,14 @@ impl Delivery {
 }
 
 /// The volume that the saved one's claim has now, and whether the object exists: an interrupted move leaves none.
-async fn current_volume(client: &Client, saved: &Volume, claim: &Value) -> Result<(Volume, bool)> {
+async fn current_volume(
+    client: &Client,
+    saved: &Volume,
+    claim: Option<&PersistentVolumeClaim>,
+) -> Result<(Volume, bool)> {
     let mut name = saved.name().to_owned();
     if saved.claim().is_some() {
-        let bound = claim["spec"]["volumeName"].as_str();
+        let bound = claim.and_then(volume_name);
         bound
             .context("the claim is missing or unbound: create it, and let a pod use it once")?
             .clone_into(&mut name);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use api::local_volume::Hold;
 use client::{Client, Key, Object};
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 use super::plan::VolumeArgs;
@@ -90,7 +90,7 @@ pub(crate) async fn report(host: &Host) {
             if Volume::list(&client).await?.is_empty() { RESPONSE_TIMEOUT } else { FIRST_REPORT_TIMEOUT };
         let repairer = Repairer::wait(host, &client, &mut Progress::new(LOCK_TIMEOUT)).await?;
         let survey = repairer.run(timeout, |line| println!("{line}")).await?;
-        if survey.volumes.iter().any(|volume| volume.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete") {
+        if survey.volumes.iter().any(Volume::is_deleted_with_claim) {
             suggest!(
                 "If you gave a volume the reclaim policy Retain after the backup, do so again: see `wlctl get pv`."
             );
@@ -137,13 +137,17 @@ async fn mark_all(client: &Client) -> Result<()> {
             Some(claim) => client.api::<Namespace>().get(&Key::new("", claim.namespace)).await?,
             None => None,
         };
-        volume.patch(client, marks(volume, &claim, namespace.as_ref())).await?;
+        volume.patch(client, marks(volume, claim.as_ref(), namespace.as_ref())).await?;
     }
     Ok(())
 }
 
 /// The patch for a restored volume. A deletion that was under way may have been called off since, so it is held back.
-pub(super) fn marks(volume: &Volume, claim: &Value, namespace: Option<&Namespace>) -> Value {
+pub(super) fn marks(
+    volume: &Volume,
+    claim: Option<&PersistentVolumeClaim>,
+    namespace: Option<&Namespace>,
+) -> Value {
     let mut patch = if volume.node().is_some() { Volume::unverified(None) } else { json!({}) };
     // The node's copy may have been given up since the backup, so new pods wait until the disks are compared.
     let hold = volume.node().map_or_else(Volume::unheld, |node| Volume::held(Hold::Restore, node));
@@ -151,12 +155,11 @@ pub(super) fn marks(volume: &Volume, claim: &Value, namespace: Option<&Namespace
         patch["metadata"]["annotations"][name] = value.clone();
     }
 
-    let spec = &volume.0["spec"];
-    let owner = &spec["claimRef"]["uid"];
-    let loses_claim = claim["metadata"]["uid"] != *owner
-        || claim["metadata"]["deletionTimestamp"].is_string()
+    let owner = volume.claim_uid();
+    let loses_claim = claim
+        .is_none_or(|claim| claim.metadata.uid.as_deref() != owner || claim.is_terminating())
         || namespace.is_some_and(Object::is_terminating);
-    if spec["persistentVolumeReclaimPolicy"] == "Delete" && owner.is_string() && loses_claim {
+    if volume.is_deleted_with_claim() && owner.is_some() && loses_claim {
         patch["metadata"]["annotations"][REPRIEVED] = "true".into();
         patch["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
     }

@@ -29,7 +29,7 @@ const INSTALL: Step = Step::Install { must_exist: true };
 
 fn volume(name: &str, host: &Host) -> Volume {
     let node = Node { metadata: named(&host.machine.name), ..Node::default() };
-    Volume::provisioned(name, json!({})).relocated(&node, &Path::new("/v").join(name))
+    Volume::provisioned(name, json!({})).unwrap().relocated(&node, &Path::new("/v").join(name))
 }
 
 /// Checks that a backup whose PersistentVolumes name `home` leads to `expected`.
@@ -114,8 +114,8 @@ fn any_earlier_backup_leads_to_the_current_copy_after_each_step() {
 #[test]
 fn a_restored_deletion_is_held_back_until_the_disk_shows_that_it_happened() {
     let mut volume = Volume::example(Path::new("/v"));
-    volume.0["spec"]["claimRef"]["uid"] = "c".into();
-    volume.0["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
+    volume.set(&["spec", "claimRef", "uid"], "c");
+    volume.set(&["spec", "persistentVolumeReclaimPolicy"], "Delete");
     let bound = json!({"metadata": {"uid": "c"}});
     let deleted = json!({"metadata": {"uid": "c", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
     let namespace = serde_json::from_value(deleted.clone()).unwrap();
@@ -125,13 +125,14 @@ fn a_restored_deletion_is_held_back_until_the_disk_shows_that_it_happened() {
         (&deleted, None, Some("Retain")),
         (&Value::Null, None, Some("Retain")),
     ] {
+        let claim: Option<_> = serde_json::from_value(claim.clone()).unwrap();
         assert_eq!(
-            marks(&volume, claim, namespace)["spec"]["persistentVolumeReclaimPolicy"].as_str(),
+            marks(&volume, claim.as_ref(), namespace)["spec"]["persistentVolumeReclaimPolicy"].as_str(),
             policy
         );
     }
 
-    volume.0["metadata"]["annotations"][REPRIEVED] = "true".into();
+    volume.set(&["metadata", "annotations", REPRIEVED], "true");
     assert_eq!(action(&Survey::example("none"), &volume), Some(Action::Release));
     for nodes in ["data", "old", "off", "diskless", "removed", "none, data"] {
         assert_eq!(action(&Survey::example(nodes), &volume), None, "{nodes}");
@@ -153,7 +154,7 @@ fn an_adoption_needs_a_whole_copy_and_gives_up_another_only_by_force() {
         ("none, data", true, Some("other"), Some("bound to default/data")),
     ] {
         let mut survey = Survey::example(nodes);
-        survey.volumes[0].0["spec"]["claimRef"]["uid"] = "c".into();
+        survey.volumes[0].set(&["spec", "claimRef", "uid"], "c");
         let claim = claim.map(|name| Key::new("default", name));
         let adoption = Adoption { volume: "pvc-1".to_owned(), node: "w2".to_owned(), claim, force };
 
@@ -182,7 +183,7 @@ fn extra_flags_do_not_expose_the_api_server_that_skips_webhooks() {
 fn annotate(volume: &mut Volume, patch: &Value) {
     for field in ["labels", "annotations"] {
         for (key, value) in patch["metadata"][field].as_object().into_iter().flatten() {
-            volume.0["metadata"][field][key] = value.clone();
+            volume.set(&["metadata", field, key], value.clone());
         }
     }
 }
@@ -270,7 +271,7 @@ fn the_pods_of_a_restored_volume_wait_until_no_node_is_known_to_have_newer_data(
         ("old, none", false, Some(Action::Unhold)),
     ] {
         let mut survey = Survey { has_stragglers, ..Survey::example(nodes) };
-        let patch = marks(&survey.volumes[0], &Value::Null, None);
+        let patch = marks(&survey.volumes[0], None, None);
         annotate(&mut survey.volumes[0], &patch);
 
         assert!(survey.volumes[0].awaits_verification());

@@ -167,7 +167,7 @@ mod tests {
     fn fsfreeze_is_skipped_only_for_a_directory() {
         let volumes = [("plain", false), ("sized", true)].map(|(claim, is_sized)| {
             let mut volume = Volume::example("/volumes".as_ref()).with_image(is_sized);
-            volume.0["spec"]["claimRef"]["name"] = claim.into();
+            volume.set(&["spec", "claimRef", "name"], claim);
             volume
         });
         let mounts = [("plain", "/data"), ("sized", "/data/wal"), ("csi", "/database")];

@@ -60,7 +60,7 @@ mod tests {
     fn volumes_are_grouped_through_the_pods_of_their_node_and_namespace() {
         let volumes = ["a", "b", "c", "d", "e", "p-scratch"].map(|claim| {
             let mut volume = Volume::example("/volumes".as_ref());
-            volume.0["spec"]["claimRef"]["name"] = claim.into();
+            volume.set(&["spec", "claimRef", "name"], claim);
             volume
         });
         let pods = [

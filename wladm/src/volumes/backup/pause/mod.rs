@@ -349,7 +349,7 @@ impl Site<'_> {
     async fn asking_for_stop(&self, client: &Client) -> Result<Vec<Volume>> {
         let mut asking = Vec::new();
         for volume in self.group {
-            if settings::wants_stop(&current_claim(client, volume).await?)? {
+            if settings::wants_stop(current_claim(client, volume).await?.as_ref())? {
                 asking.push(volume.clone());
             }
         }

@@ -3,9 +3,8 @@
 //! The switch is `backup.consistentCopies`. While that is unset, the ConfigMap of release 0.4.0 decides.
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{Client, Key};
-use k8s_openapi::api::core::v1::ConfigMap;
-use serde_json::Value;
+use client::{Client, Key, Object};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 
 use crate::cluster::NAMESPACE;
 
@@ -40,13 +39,13 @@ pub(super) async fn is_off(client: &Client, configured: Option<bool>) -> bool {
     })
 }
 
-/// Whether a claim, which may be null, asks that its pods are stopped for the copy.
-pub(super) fn wants_stop(claim: &Value) -> Result<bool> {
-    let metadata = &claim["metadata"];
-    match metadata["annotations"][METHOD].as_str() {
+/// Whether a claim, if there is one, asks that its pods are stopped for the copy.
+pub(super) fn wants_stop(claim: Option<&PersistentVolumeClaim>) -> Result<bool> {
+    let Some(claim) = claim else { return Ok(false) };
+    match claim.metadata.annotations.as_ref().and_then(|all| all.get(METHOD)).map(String::as_str) {
         None => Ok(false),
         Some(STOP_PODS) => Ok(true),
-        Some(_) => bail!("the annotation {METHOD} of the claim {} must be {STOP_PODS}", metadata["name"]),
+        Some(_) => bail!("the annotation {METHOD} of the claim {:?} must be {STOP_PODS}", claim.name()),
     }
 }
 
@@ -102,10 +101,14 @@ mod tests {
 
     #[test]
     fn a_claim_asks_for_a_stop_with_one_value() {
-        let asks = |value: Value| wants_stop(&json!({"metadata": {"annotations": {METHOD: value}}})).ok();
+        let asks = |annotations: serde_json::Value| {
+            let claim = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+            wants_stop(Some(&claim)).ok()
+        };
         assert_eq!(
-            [json!(null), json!("stop-pods"), json!("stop")].map(asks),
+            [json!({}), json!({METHOD: "stop-pods"}), json!({METHOD: "stop"})].map(asks),
             [Some(false), Some(true), None]
         );
+        assert!(!wants_stop(None).unwrap());
     }
 }

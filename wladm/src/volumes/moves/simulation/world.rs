@@ -9,12 +9,12 @@ use k8s_openapi::api::core::v1::Node;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::volumes::fields::{Phase, ReclaimPolicy};
 use crate::volumes::journal::Journal;
 use crate::volumes::model::Volume;
 use crate::volumes::moves::coordinator::Cluster;
 use crate::volumes::moves::rsync::Pass;
 use crate::volumes::moves::steps::{self, Disk, Place, Step};
-use crate::volumes::objects::RECLAIM_POLICY;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
@@ -109,7 +109,7 @@ struct ModelDisk<'a> {
 impl World {
     pub(super) fn new(seed: u64, fault: Fault, tick: u32) -> Self {
         let claims = Journal::version_1().volumes.into_iter().map(|mut volume| {
-            volume.0["status"]["phase"] = "Bound".into();
+            volume.status.get_or_insert_default().phase = Some(Phase::Bound);
             let names = Names { has_work_directory: false, copy: Some(Place::Live) };
             let source = Files { names, synced_names: names, data: 1, synced_data: 1, has_pod: true };
             (
@@ -165,8 +165,13 @@ impl World {
         for Claim { object, is_retained, acknowledged, nodes } in state.claims.values() {
             let object = object.as_ref().expect(&self.name);
             // These two decide whether the data goes with a claim that was deleted meanwhile. No binder has run.
-            assert_eq!(object.0["status"]["phase"], "Bound", "{}", self.name);
-            assert_eq!(object.0["spec"][RECLAIM_POLICY] == "Retain", *is_retained, "{}", self.name);
+            assert_eq!(object.phase(), Some(&Phase::Bound), "{}", self.name);
+            assert_eq!(
+                object.spec.reclaim_policy == Some(ReclaimPolicy::Retain),
+                *is_retained,
+                "{}",
+                self.name
+            );
 
             let is_usable =
                 object.node() == Some(NODES[home]) && !is_marked(object) && !object.is_terminating();
@@ -287,7 +292,7 @@ impl State {
     fn sometimes_retain(&mut self, name: &str) {
         let claim = self.claims.get_mut(name).unwrap();
         if let Some(object) = claim.object.as_mut().filter(|_| self.random.random_ratio(1, 4)) {
-            object.0["spec"][RECLAIM_POLICY] = "Retain".into();
+            object.spec.reclaim_policy = Some(ReclaimPolicy::Retain);
             claim.is_retained = true;
         }
     }
@@ -376,14 +381,18 @@ impl Cluster for World {
 
     async fn mark(&self, volume: &Volume, target: Option<&str>) -> Result<()> {
         self.object(volume.name(), |one| {
-            one.as_mut().unwrap().0["metadata"]["annotations"][MOVING_TO] = target.into()
+            let annotations = &mut one.as_mut().unwrap().metadata.annotations;
+            match target {
+                Some(target) => annotations.insert(MOVING_TO, target),
+                None => annotations.remove(MOVING_TO),
+            }
         })
     }
 
     async fn replace_volume(&self, present: Option<&Volume>, new: &Volume) -> Result<()> {
         if present.is_some() {
             self.object(new.name(), |one| {
-                one.as_mut().unwrap().0["metadata"]["deletionTimestamp"] = "now".into()
+                one.as_mut().unwrap().metadata.deletion_timestamp = Some("now".into())
             })?;
             self.object(new.name(), |one| *one = None)?;
         }
@@ -391,7 +400,9 @@ impl Cluster for World {
     }
 
     async fn set_bound(&self, volume: &Volume) -> Result<()> {
-        self.object(volume.name(), |object| object.as_mut().unwrap().0["status"]["phase"] = "Bound".into())
+        self.object(volume.name(), |object| {
+            object.as_mut().unwrap().status.get_or_insert_default().phase = Some(Phase::Bound)
+        })
     }
 
     async fn stop_pods(&self, _: &Journal) -> Result<()> {
@@ -493,5 +504,5 @@ impl Disk for ModelDisk<'_> {
 }
 
 fn is_marked(volume: &Volume) -> bool {
-    volume.0["metadata"]["annotations"][MOVING_TO].is_string()
+    volume.moving_to().is_some()
 }
