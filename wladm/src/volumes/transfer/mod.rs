@@ -1,8 +1,9 @@
 //! The connections that carry volumes between a control plane and a node's agent, and their requests.
 
+pub(crate) mod tree;
+
 pub(super) mod invitation;
 pub(super) mod pace;
-pub(super) mod tree;
 pub(super) mod wire;
 
 mod socket;

@@ -1,24 +1,23 @@
 //! Checksums of the entries of an export, which are equal on any filesystem that holds the same data.
 //!
 //! They cover an entry's path, type, mode, owner, time in seconds, link, contents and extended attributes, which include
-//! ACLs and capabilities. The tar crate's own reader splits an attribute at a line feed, and has no sparse files of POSIX.
+//! ACLs and capabilities.
 
-use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io::Read;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::Result;
 use sha2::{Digest, Sha256};
-use tar::{EntryType, Header};
+
+use crate::volumes::transfer::tree::Inode;
+use crate::volumes::transfer::tree::archive::{self, Kind, Layout, Reader};
 
 /// The file that marks a directory whose import has not been verified yet.
 pub(super) const MARKER: &str = ".windlass-import";
+/// Holes begin and end at multiples of this.
 const BLOCK: usize = 512;
 const DEVICE_CHUNK_BYTES: u64 = 4 << 20;
-const MAX_HEADER_BYTES: u64 = 16 << 20;
-const MAX_EXTENTS: u64 = 1 << 22;
 
 pub(super) type Checksum = [u8; 32];
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What an export consists of.
 #[derive(Clone, Copy, PartialEq)]
@@ -43,20 +42,32 @@ pub(super) fn read(
     each: &mut dyn FnMut(&str, Checksum) -> Result<()>,
 ) -> Result<Totals> {
     let mut totals = Totals::default();
-    loop {
-        let entry = match format {
-            Format::Tar => next_file(input)?,
-            Format::Device => next_chunk(input, totals.bytes)?,
-        };
-        let Some(Entry { name, bytes, checksum }) = entry else { return Ok(totals) };
-
+    let mut add = |Entry { name, bytes, checksum }| {
         // mkfs creates the second.
         if name != format!("./{MARKER}") && name != "./lost+found/" {
             each(&name, checksum)?;
             totals.entries += 1;
             totals.bytes = totals.bytes.saturating_add(bytes);
         }
+        anyhow::Ok(())
+    };
+
+    match format {
+        Format::Tar => {
+            let mut archive = Reader::new(input)?;
+            while let Some(entry) = next_file(&mut archive)? {
+                add(entry)?;
+            }
+        }
+        Format::Device => {
+            let mut offset = 0;
+            while let Some(chunk) = next_chunk(input, offset)? {
+                offset += chunk.bytes;
+                add(chunk)?;
+            }
+        }
     }
+    Ok(totals)
 }
 
 struct Entry {
@@ -75,129 +86,148 @@ fn next_chunk(input: &mut dyn Read, offset: u64) -> Result<Option<Entry>> {
     }))
 }
 
-fn next_file(input: &mut dyn Read) -> Result<Option<Entry>> {
-    let Some(mut header) = next_header(input)? else { return Ok(None) };
-    let mut records = Records::new();
-    if header.entry_type() == EntryType::XHeader {
-        records = read_records(input, header.entry_size()?)?;
-        header = next_header(input)?.context("the archive ends within an entry")?;
-    }
-    let kind = header.entry_type().as_byte();
-    ensure!(kind.is_ascii_digit(), "the archive is not in tar's POSIX format");
-
-    let record = |key: &str| records.get(key.as_bytes());
-    let number = |key: &str| record(key).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
-    let path = record("GNU.sparse.name")
-        .or(record("path"))
-        .cloned()
-        .unwrap_or_else(|| header.path_bytes().into_owned());
-    let link = record("linkpath").cloned().or_else(|| Some(header.link_name_bytes()?.into_owned()));
-    let owner = [number("uid").or(header.uid().ok()), number("gid").or(header.gid().ok())];
-    let is_device = matches!(header.entry_type(), EntryType::Char | EntryType::Block);
-    let device =
-        is_device.then(|| [header.device_major(), header.device_minor()].map(|number| number.ok().flatten()));
-    // The marker changes the time of the top directory.
-    let time = header.mtime().ok().filter(|_| path != b"./");
-    // Each host's policy sets its own labels.
-    let is_kept = |key: &[u8]| key.starts_with(b"SCHILY.xattr.") && key != b"SCHILY.xattr.security.selinux";
-    let attributes = Vec::from_iter(records.iter().filter(|(key, _)| is_kept(key)));
-
-    let stored = number("size").map_or_else(|| header.entry_size(), Ok)?;
-    let (bytes, extents) = match number("GNU.sparse.realsize") {
-        Some(bytes) => (bytes, read_extents(input)?),
-        None => (stored, vec![(0, stored)]),
+fn next_file(archive: &mut Reader<'_>) -> Result<Option<Entry>> {
+    let Some(archive::Entry { path, kind, inode, foreign_xattrs, .. }) = archive.next_entry()? else {
+        return Ok(None);
     };
-    let mode = header.mode()?;
+    let Inode { mode, uid, gid, mtime: (seconds, _), device, target, xattrs, .. } = inode;
+
+    // The marker changes the time of the top directory.
+    let time = (path != b"./").then_some(seconds);
+    let link = if let Kind::HardLink(earlier) = &kind { earlier } else { &target.0 };
+    let bytes = if let Kind::File(layout) = &kind { layout.size } else { 0 };
     let mut hash = Sha256::new_with_prefix(format!(
         "{:?}",
-        (&path, kind, mode, owner, time, link, device, attributes, bytes)
+        (&path, mode, uid, gid, time, link, device, xattrs, foreign_xattrs, bytes)
     ));
 
-    // Filesystems differ in which zeros they store.
-    for (start, length) in extents {
-        for offset in (start..start.saturating_add(length)).step_by(BLOCK) {
-            let block = read_block(input)?;
+    if let Kind::File(layout) = &kind {
+        hash_data(archive, layout, &mut hash)?;
+    }
+    Ok(Some(Entry { name: String::from_utf8_lossy_owned(path), bytes, checksum: hash.finalize().into() }))
+}
+
+/// Leaves out blocks of zeros, since filesystems differ in which of them they store.
+fn hash_data(archive: &mut Reader<'_>, layout: &Layout, hash: &mut Sha256) -> Result<()> {
+    for extent in &layout.extents {
+        for offset in extent.clone().step_by(BLOCK) {
+            let mut block = [0; BLOCK];
+            archive.read(&mut block[..(extent.end - offset).min(BLOCK as u64) as usize])?;
+
             if block != [0; BLOCK] {
                 hash.update(offset.to_le_bytes());
                 hash.update(block);
             }
         }
     }
-    Ok(Some(Entry {
-        name: String::from_utf8_lossy(&path).into_owned(),
-        bytes,
-        checksum: hash.finalize().into(),
-    }))
+    Ok(())
 }
 
-/// `None` at the archive's end.
-fn next_header(input: &mut dyn Read) -> Result<Option<Header>> {
-    let block = read_block(input)?;
-    if block == [0; BLOCK] {
-        return Ok(None);
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fs::{self, File};
+    use std::os::unix::fs::FileExt;
+    use std::path::Path;
+    use std::process::Command;
+
+    use rustix::fs::{XattrFlags, setxattr};
+
+    use super::*;
+
+    const GNU_TAR: &str = "tar --numeric-owner --xattrs --sparse -cf -";
+    const BSDTAR: &str = "bsdtar --format=pax -cf -";
+
+    fn shell(directory: &Path, script: &str) -> Vec<u8> {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
     }
 
-    let header = Header::from_byte_slice(&block).clone();
-    let mut resummed = header.clone();
-    resummed.set_cksum();
-    ensure!(header.cksum().ok() == resummed.cksum().ok(), "the input is no tar archive, or is damaged");
-    Ok(Some(header))
-}
+    fn checksums(archive: &[u8]) -> BTreeMap<String, Checksum> {
+        let mut all = BTreeMap::new();
+        let mut each = |name: &str, checksum: Checksum| {
+            all.insert(name.to_owned(), checksum);
+            anyhow::Ok(())
+        };
 
-/// Reads records of the form `LENGTH KEY=VALUE\n`.
-fn read_records(input: &mut dyn Read, size: u64) -> Result<Records> {
-    ensure!(size <= MAX_HEADER_BYTES, "an entry's attributes are larger than {} MiB", MAX_HEADER_BYTES >> 20);
-    let mut text = Vec::new();
-    for _ in 0..size.div_ceil(BLOCK as u64) {
-        text.extend(read_block(input)?);
+        read(Format::Tar, &mut &*archive, &mut each).unwrap();
+        all
     }
 
-    let mut rest = &text[..usize::try_from(size)?];
-    let mut records = Records::new();
-    while !rest.is_empty() {
-        let (key, value, after) = split_record(rest).context("an entry's extended header is damaged")?;
-        records.insert(key.to_vec(), value.to_vec());
-        rest = after;
+    fn tree() -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        fs::write(path("file"), "text").unwrap();
+        setxattr(path("file"), "user.lines", b"a\nb", XattrFlags::empty()).unwrap();
+        File::create(path("sparse")).unwrap().write_all_at(b"end", 1 << 20).unwrap();
+
+        shell(
+            root.path(),
+            "mkdir directory; mkfifo fifo; ln -s file link; chmod 644 file; touch -hd @1000 *",
+        );
+        root
     }
-    Ok(records)
-}
 
-/// The key and the value of the first record, and what follows it.
-fn split_record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
-    let space = text.iter().position(|byte| *byte == b' ')?;
-    let (record, rest) = text.split_at_checked(str::from_utf8(&text[..space]).ok()?.parse().ok()?)?;
-    let pair = record.get(space + 1..)?.strip_suffix(b"\n")?;
-    let equals = pair.iter().position(|byte| *byte == b'=')?;
-    Some((&pair[..equals], &pair[equals + 1..], rest))
-}
+    #[test]
+    fn gnu_tar_and_bsdtar_give_the_same_checksums_with_or_without_holes() {
+        let tree = tree();
+        let expected = checksums(&shell(tree.path(), &format!("{GNU_TAR} .")));
+        assert_eq!(
+            Vec::from_iter(expected.keys().map(String::as_str)),
+            ["./", "./directory/", "./fifo", "./file", "./link", "./sparse"]
+        );
 
-/// Reads the map before a sparse file's data: a line with a count, and then lines with each offset and length.
-fn read_extents(input: &mut dyn Read) -> Result<Vec<(u64, u64)>> {
-    let mut numbers = Vec::new();
-    let mut number = 0_u64;
-    loop {
-        for byte in read_block(input)? {
-            if byte != b'\n' {
-                let digit = char::from(byte).to_digit(10);
-                let next = digit.and_then(|digit| number.checked_mul(10)?.checked_add(digit.into()));
-                number = next.context("a sparse file's map is damaged")?;
-                continue;
-            }
+        for tar in [BSDTAR, "tar --numeric-owner --xattrs -cf -"] {
+            assert_eq!(checksums(&shell(tree.path(), &format!("{tar} ."))), expected, "{tar}");
+        }
+    }
 
-            numbers.push(std::mem::take(&mut number));
-            ensure!(numbers[0] <= MAX_EXTENTS, "a sparse file has more than {MAX_EXTENTS} parts");
-            if numbers.len() as u64 == 1 + 2 * numbers[0] {
-                return Ok(numbers[1..].chunks(2).map(|pair| (pair[0], pair[1])).collect());
+    #[test]
+    fn a_change_on_the_disk_changes_the_checksum_of_that_entry_alone() {
+        type Change = fn(&Path);
+
+        let changes: [(&str, Change); 7] = [
+            ("./file", |root| _ = shell(root, "chmod 600 file")),
+            ("./file", |root| _ = shell(root, "touch -d @1001 file")),
+            ("./file", |root| _ = shell(root, "printf next >file; touch -d @1000 file")),
+            ("./file", |root| {
+                setxattr(root.join("file"), "user.lines", b"a\nc", XattrFlags::empty()).unwrap()
+            }),
+            ("./link", |root| _ = shell(root, "ln -sf fifo link; touch -hd @1000 link")),
+            ("./sparse", |root| _ = shell(root, "truncate -s 2M sparse; touch -d @1000 sparse")),
+            ("./fifo", |root| _ = shell(root, "rm fifo; touch -d @1000 fifo")),
+        ];
+
+        for tar in [GNU_TAR, BSDTAR] {
+            for (number, (name, change)) in changes.into_iter().enumerate() {
+                let tree = tree();
+                let pack = || checksums(&shell(tree.path(), &format!("{tar} .")));
+                let before = pack();
+                change(tree.path());
+
+                let mut after = pack();
+                after.retain(|name, checksum| before[name] != *checksum);
+                assert_eq!(Vec::from_iter(after.into_keys()), [name], "{tar}: change {number}");
             }
         }
     }
-}
 
-fn read_block(input: &mut dyn Read) -> Result<[u8; BLOCK]> {
-    let mut block = [0; BLOCK];
-    match input.read_exact(&mut block) {
-        Ok(()) => Ok(block),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => bail!("the archive ends early"),
-        Err(error) => Err(error.into()),
+    #[test]
+    fn owners_device_numbers_and_the_attributes_of_other_filesystems_count() {
+        let tree = tree();
+        let device = "-C /dev --mtime=@0 --transform=s/.*/device/";
+
+        for pair in [
+            ["--owner=:1 file".to_owned(), "--owner=:2 file".to_owned()],
+            ["--group=:1 file".to_owned(), "--group=:2 file".to_owned()],
+            ["null", "zero"].map(|name| format!("{device} {name}")),
+            ["lzo", "zstd"].map(|value| format!("--pax-option=SCHILY.xattr.btrfs.compression:={value} file")),
+        ] {
+            let [one, other] = pair
+                .each_ref()
+                .map(|words| checksums(&shell(tree.path(), &format!("set -f; {GNU_TAR} {words}"))));
+            assert!(one.keys().eq(other.keys()) && one != other, "{pair:?}");
+        }
     }
 }

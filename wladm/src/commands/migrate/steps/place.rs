@@ -71,7 +71,7 @@ impl Place {
         let mut sums = BufWriter::new(tempfile::tempfile()?);
         let mut record = |_: &str, checksum: Checksum| -> Result<()> { Ok(sums.write_all(&checksum)?) };
         let totals = match has_data {
-            true => read_whole(self.format, input, &mut record)?,
+            true => checksums::read(self.format, input, &mut record)?,
             false => self.fill(input, &mut record)?,
         };
         let mut sums = sums.into_inner()?;
@@ -117,8 +117,11 @@ impl Place {
         let mut child = self.spawn(script, checksums::MARKER, true, Stdio::null())?;
         let output = child.stdin.take().context("the shell has no input")?;
 
-        let totals =
-            read_whole(self.format, &mut BufReader::with_capacity(1 << 16, Tee { input, output }), record);
+        let totals = checksums::read(
+            self.format,
+            &mut BufReader::with_capacity(1 << 16, Tee { input, output }),
+            record,
+        );
         // Either failure may cause the other, and tar has printed its own.
         let written = succeed(child, "writing the volume");
         let totals = totals?;
@@ -138,7 +141,8 @@ impl Place {
             );
             Ok(())
         };
-        let found = read_whole(self.format, &mut output, &mut compare).inspect_err(|_| drop(child.kill()));
+        let found =
+            checksums::read(self.format, &mut output, &mut compare).inspect_err(|_| drop(child.kill()));
         let read = succeed(child, "reading the copy");
 
         ensure!(found? == totals, "its last entries are missing");
@@ -196,20 +200,6 @@ fn copy_until_end(input: &mut dyn Read, output: &mut dyn Write) -> Result<()> {
 
     ensure!(held == END.as_bytes(), "the connection to the pod has ended early");
     Ok(output.flush()?)
-}
-
-/// Also reads the padding after an archive, so that its writer does not fail.
-fn read_whole(
-    format: Format,
-    input: &mut dyn Read,
-    each: &mut dyn FnMut(&str, Checksum) -> Result<()>,
-) -> Result<Totals> {
-    /// More than a record of tar.
-    const MAX_PADDING_BYTES: u64 = 1 << 20;
-
-    let totals = checksums::read(format, input, each)?;
-    io::copy(&mut input.take(MAX_PADDING_BYTES), &mut io::sink())?;
-    Ok(totals)
 }
 
 fn succeed(mut child: Child, what: &str) -> Result<()> {
@@ -348,7 +338,8 @@ mod tests {
         let archive = pack(tree().path());
         let target = tempfile::tempdir().unwrap();
 
-        assert!(import(target.path(), &archive[..4096]).err().unwrap().to_string().contains("ends early"));
+        let error = import(target.path(), &archive[..4096]).err().unwrap();
+        assert!(format!("{error:#}").contains("cut short"), "{error:#}");
         assert!(import(target.path(), &archive).err().unwrap().to_string().contains("has not finished"));
     }
 }

@@ -3,7 +3,8 @@
 //! Unlike tar, it needs no file's size in advance, so files may change while they are read; and it has names but no
 //! paths, so no stream can write outside its directory.
 
-mod archive;
+pub(crate) mod archive;
+
 mod digest;
 mod entries;
 mod pack;
@@ -69,17 +70,17 @@ enum Record {
 pub(crate) struct Inode {
     name: ByteString,
     /// The type and the permissions, as `st_mode`.
-    mode: u32,
-    uid: u32,
-    gid: u32,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
     /// Seconds and nanoseconds.
-    mtime: (i64, i64),
-    device: u64,
+    pub mtime: (i64, i64),
+    pub device: u64,
     /// A symbolic link's target.
-    target: ByteString,
+    pub target: ByteString,
     /// A number for an inode with several names.
     link: Option<usize>,
-    xattrs: Vec<(ByteString, ByteString)>,
+    pub xattrs: Vec<(ByteString, ByteString)>,
 }
 
 /// A path to an open inode that no rename or symbolic link can redirect, and that is short at any depth.

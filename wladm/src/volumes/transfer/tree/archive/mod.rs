@@ -12,8 +12,8 @@ mod reader;
 mod sparse;
 mod writer;
 
-pub(super) use reader::{Entry, Kind, Reader};
-pub(super) use sparse::Layout;
+pub(crate) use reader::{Entry, Kind, Reader};
+pub(crate) use sparse::Layout;
 pub(crate) use writer::write_archive;
 
 /// Headers have this size, and data is padded to it.

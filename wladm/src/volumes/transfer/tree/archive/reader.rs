@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read};
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::ByteString;
-use nix::libc::{S_IFDIR, S_IFIFO, S_IFLNK, S_IFREG};
+use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFREG, makedev};
 
 use super::super::{Inode, xattr};
 use super::acl::Acl;
@@ -29,6 +29,8 @@ pub(crate) struct Entry {
     pub inode: Inode,
     /// What the archive records and no volume keeps, as the objects of a warning.
     pub skipped: Vec<String>,
+    /// The names and values of the skipped attributes. Some filesystems have them, such as NFS and Btrfs.
+    pub foreign_xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 pub(crate) enum Kind {
@@ -37,6 +39,8 @@ pub(crate) enum Kind {
     File(Layout),
     Symlink,
     Fifo,
+    /// A character or block device.
+    Device,
     /// With the path of an earlier entry.
     HardLink(Vec<u8>),
 }
@@ -47,6 +51,12 @@ pub(crate) struct Reader<'a> {
     /// The zeros that follow the last entry's data.
     padding: usize,
     has_header: bool,
+}
+
+impl Entry {
+    fn new(path: Vec<u8>, kind: Kind, inode: Inode) -> Self {
+        Self { path, kind, inode, skipped: Vec::new(), foreign_xattrs: Vec::new() }
+    }
 }
 
 impl<'a> Reader<'a> {
@@ -175,10 +185,11 @@ impl<'a> Reader<'a> {
             },
             b'1' => {
                 let kind = Kind::HardLink(target);
-                return Ok(Entry { path, kind, inode: Inode::default(), skipped: Vec::new() });
+                return Ok(Entry::new(path, kind, Inode::default()));
             }
             b'2' => (Kind::Symlink, S_IFLNK),
-            b'3' | b'4' => bail!("it is a device"),
+            b'3' => (Kind::Device, S_IFCHR),
+            b'4' => (Kind::Device, S_IFBLK),
             b'5' => (Kind::Directory, S_IFDIR),
             b'6' => (Kind::Fifo, S_IFIFO),
             b'D' => bail!(INCREMENTAL),
@@ -190,8 +201,14 @@ impl<'a> Reader<'a> {
         if file_type == S_IFLNK {
             inode.target = ByteString(target);
         }
-        let skipped = add_xattrs(&mut inode, extensions)?;
-        Ok(Entry { path, kind, inode, skipped })
+        if matches!(kind, Kind::Device) {
+            inode.device =
+                makedev(header.number(header::DEVICE_MAJOR)?, header.number(header::DEVICE_MINOR)?);
+        }
+
+        let mut entry = Entry::new(path, kind, inode);
+        add_xattrs(&mut entry, extensions)?;
+        Ok(entry)
     }
 
     /// Reads a regular file's map of holes, if it has one.
@@ -241,8 +258,9 @@ fn inode(header: &Header, extensions: &Extensions, file_type: u32) -> Result<Ino
     })
 }
 
-/// Gives `inode` its extended attributes and ACLs, and returns what is skipped.
-fn add_xattrs(inode: &mut Inode, extensions: Extensions) -> Result<Vec<String>> {
+/// Gives `entry` its extended attributes and ACLs, and says what is skipped.
+fn add_xattrs(entry: &mut Entry, extensions: Extensions) -> Result<()> {
+    let inode = &mut entry.inode;
     let Extensions { mut xattrs, acls, mut skipped, .. } = extensions;
     xattrs.remove(xattr::SELINUX);
 
@@ -271,7 +289,10 @@ fn add_xattrs(inode: &mut Inode, extensions: Extensions) -> Result<Vec<String>> 
             inode.xattrs.push((ByteString(name), ByteString(value)));
         } else {
             skipped.insert(format!("the attribute {}, which Linux cannot store", quoted(&name)));
+            entry.foreign_xattrs.push((name, value));
         }
     }
-    Ok(skipped.into_iter().collect())
+
+    entry.skipped = skipped.into_iter().collect();
+    Ok(())
 }

@@ -100,7 +100,8 @@ struct Tree<'a, 'b> {
 }
 
 impl Tree<'_, '_> {
-    fn add(&mut self, Entry { path, kind, inode, skipped }: Entry) -> Result<()> {
+    fn add(&mut self, Entry { path, kind, inode, skipped, .. }: Entry) -> Result<()> {
+        ensure!(!matches!(kind, Kind::Device), "it is a device");
         (self.admit)(Stats::default())?;
         let is_directory = matches!(kind, Kind::Directory);
         let relative = self.paths.relative(&path)?;
@@ -157,7 +158,7 @@ impl Tree<'_, '_> {
         let (files, bytes, blocks) = match kind {
             Kind::File(layout) => (1, layout.data_bytes(), layout.blocks()),
             Kind::Directory => (1, 0, 1),
-            Kind::Symlink | Kind::Fifo => (1, 0, 0),
+            Kind::Symlink | Kind::Fifo | Kind::Device => (1, 0, 0),
             Kind::HardLink(_) => (0, 0, 0),
         };
         (self.admit)(Stats { files, bytes, blocks, changed: 0 })?;
@@ -168,6 +169,7 @@ impl Tree<'_, '_> {
             Kind::Directory => fs::create_dir(path)?,
             Kind::Symlink => symlink(OsStr::from_bytes(&inode.target.0), path)?,
             Kind::Fifo => mkfifo(path, Mode::empty())?,
+            Kind::Device => unreachable!("`add` rejects devices"),
             Kind::HardLink(target) => return self.link(target, path, relative),
         }
 
