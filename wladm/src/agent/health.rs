@@ -138,6 +138,10 @@ async fn write_changes(
     node: &Node,
     mut states: Vec<(Check, State)>,
 ) -> Result<Vec<(Check, State)>> {
+    if let Some(patch) = conditions::peers_patch(node, &states) {
+        bounded(client.api::<Node>().patch(&node.key(), PatchKind::Merge, &patch)).await?;
+    }
+
     states.retain(|(check, state)| !state.is_reported(node, *check));
     if !states.is_empty() {
         let patch = conditions::patch(node, &states, Timestamp::now());

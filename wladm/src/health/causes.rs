@@ -14,11 +14,6 @@ pub(super) const ALL_PEERS_UNREACHABLE: &str = "NodesUnreachable";
 /// The reason when one peer was reached and another was not, so that the fault is likelier to be the other's.
 pub(super) const SOME_PEERS_UNREACHABLE: &str = "SomeNodesUnreachable";
 
-/// The text around the names of the unreachable peers in a cause.
-const BEFORE_PEERS: &str = "pods of this node cannot reach the pods of ";
-const AFTER_PEERS: &str = ", although the hosts reach each other";
-const AFTER_WIREGUARD_PEERS: &str = " through WireGuard";
-
 /// A probe that failed.
 #[derive(Clone, Debug)]
 pub(super) enum Symptom {
@@ -70,7 +65,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
     let seen = match symptom {
         Symptom::Forwarding => "this node forwards no traffic of pods".to_owned(),
         Symptom::Peers { names, .. } => {
-            format!("{BEFORE_PEERS}{}", names.join(", "))
+            format!("pods of this node cannot reach the pods of {}", names.join(", "))
         }
         Symptom::Service { address } => format!("pods cannot reach the Service kubernetes at {address}"),
         Symptom::DnsSilent { address } => format!("pods get no response from cluster DNS at {address}"),
@@ -103,14 +98,19 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
     let other_rules =
         format!("look in `nft list ruleset` for a rule that drops {range}, and see {proxy_log}");
     match (symptom, &facts.input) {
-        (Symptom::Peers { is_partial, path, .. }, _) => {
+        (Symptom::Peers { names, is_partial, path }, _) => {
             let reason = if *is_partial { SOME_PEERS_UNREACHABLE } else { ALL_PEERS_UNREACHABLE };
+            let failure = |cause: String, remedy: String| Failure {
+                unreachable_peers: names.clone(),
+                ..Failure::new(reason, cause, remedy)
+            };
+
             if *path == Path::Wireguard {
                 let remedy = format!(
                     "if those hosts are up and `wladm status` there names no other cause, allow UDP port \
                      {WIREGUARD} between the nodes. Two nodes behind different NATs cannot reach each other"
                 );
-                return Failure::new(reason, format!("{seen}{AFTER_WIREGUARD_PEERS}"), remedy);
+                return failure(format!("{seen} through WireGuard"), remedy);
             }
             let remedy = if *path == Path::Vxlan {
                 "allow UDP port 8472 (VXLAN) from the other nodes, in their firewalls and in the network, but never \
@@ -123,7 +123,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
                 )
             };
             let remedy = format!("if `wladm status` there names no other cause, {remedy}");
-            Failure::new(reason, format!("{seen}{AFTER_PEERS}"), remedy)
+            failure(format!("{seen}, although the hosts reach each other"), remedy)
         }
         (Symptom::Service { .. } | Symptom::DnsSilent { .. }, Some(firewall)) => {
             blocked(firewall, Hook::Input)
@@ -136,14 +136,6 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
         (Symptom::Forwarding, _) => Failure::new("PodTrafficDropped", seen, other_rules),
         _ => Failure::new("DNSUnreachable", seen, other_rules),
     }
-}
-
-/// The peers that a message of [`explain`] names as unreachable.
-pub(super) fn unreachable_peers(message: &str) -> Vec<&str> {
-    let names = message
-        .strip_prefix(BEFORE_PEERS)
-        .and_then(|rest| rest.split_once(AFTER_PEERS).or_else(|| rest.split_once(AFTER_WIREGUARD_PEERS)));
-    names.map(|(names, _)| names.split(", ").collect()).unwrap_or_default()
 }
 
 /// The sysctl that turns forwarding on for one family.
@@ -202,10 +194,7 @@ mod tests {
             let failure = explain(&symptom, facts);
             assert_eq!(failure.reason, reason, "{symptom:?}");
             assert!(failure.to_string().contains(text), "{failure}");
-            assert_eq!(
-                unreachable_peers(&failure.to_string()) == ["w1"],
-                reason.ends_with("NodesUnreachable")
-            );
+            assert_eq!(failure.unreachable_peers == ["w1"], reason.ends_with("NodesUnreachable"));
         }
     }
 }

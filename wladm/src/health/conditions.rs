@@ -9,9 +9,11 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use super::causes::{ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE, unreachable_peers};
+use super::causes::{ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE};
 use super::{Check, Outcome, Report};
 
+/// The Node annotation with the peers, separated by commas, that the condition of [`Check::PodNetwork`] is about.
+const UNREACHABLE_PEERS: &str = "windlass.dev/unreachable-peers";
 /// How long a check fails before that is reported: longer than a restart of the proxy or an API server.
 const GRACE: Duration = Duration::from_secs(20);
 /// As [`GRACE`] for an unreachable peer, which needs a round and its own grace to report a fault of its own.
@@ -23,6 +25,7 @@ pub(crate) struct State {
     pub status: &'static str,
     pub reason: String,
     pub message: String,
+    unreachable_peers: Vec<String>,
 }
 
 /// Holds back results until they have lasted, so that a short disturbance causes no write.
@@ -42,11 +45,7 @@ impl Debouncer {
                     self.since.remove(check);
                     None
                 }
-                Outcome::Failed(failure)
-                    if [ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE].contains(&failure.reason.as_str()) =>
-                {
-                    Some(PEER_GRACE)
-                }
+                Outcome::Failed(failure) if blames_peers(&failure.reason) => Some(PEER_GRACE),
                 Outcome::Failed(_) | Outcome::Pending(_) => Some(GRACE),
             };
             if grace.is_none_or(|grace| now - *self.since.entry(*check).or_insert(now) >= grace) {
@@ -64,6 +63,7 @@ impl State {
             status: "Unknown",
             reason: "AgentStopped".to_owned(),
             message: "the agent has stopped".to_owned(),
+            unreachable_peers: Vec::new(),
         }
     }
 
@@ -75,7 +75,9 @@ impl State {
             Outcome::Pending(why) => ("Unknown", "CheckPending", why.clone()),
             Outcome::Failed(failure) => ("True", failure.reason.as_str(), failure.to_string()),
         };
-        Self { status, reason: reason.to_owned(), message }
+        let unreachable_peers = outcome.failure().map_or_default(|failure| failure.unreachable_peers.clone());
+
+        Self { status, reason: reason.to_owned(), message, unreachable_peers }
     }
 
     /// Whether the node's condition says this already.
@@ -105,6 +107,15 @@ pub(crate) fn patch(node: &Node, states: &[(Check, State)], now: Timestamp) -> V
     json!({ "status": { "conditions": Vec::from_iter(states.iter().map(condition)) } })
 }
 
+/// The merge patch that makes the node name the peers that `states` miss; `None` if it does already.
+pub(crate) fn peers_patch(node: &Node, states: &[(Check, State)]) -> Option<Value> {
+    let (_, state) = states.iter().find(|(check, _)| *check == Check::PodNetwork)?;
+    let wanted = (!state.unreachable_peers.is_empty()).then(|| state.unreachable_peers.join(","));
+
+    (wanted.as_deref() != peers_annotation(node))
+        .then(|| json!({ "metadata": { "annotations": { UNREACHABLE_PEERS: wanted } } }))
+}
+
 /// The node's condition for `check`.
 pub(crate) fn find(node: &Node, check: Check) -> Option<&NodeCondition> {
     of_type(node, check.condition())
@@ -120,7 +131,7 @@ pub(crate) fn problem(node: &Node, check: Check) -> Option<&str> {
 pub(crate) fn missed_nodes(nodes: &[Node]) -> BTreeMap<&str, Vec<&str>> {
     let mut missed = BTreeMap::<_, Vec<_>>::new();
     for node in nodes.iter().filter(|node| crate::cluster::is_ready(node)) {
-        if let [peer] = unreachable_peers(problem(node, Check::PodNetwork).unwrap_or_default())[..] {
+        if let [peer] = unreachable_peers(node)[..] {
             missed.entry(peer).or_default().push(node.name());
         }
     }
@@ -133,6 +144,23 @@ pub(crate) fn message_if_true<'a>(node: &'a Node, kind: &str) -> Option<&'a str>
     of_type(node, kind)
         .filter(|one| one.status == "True")
         .map(|one| one.message.as_deref().unwrap_or_default())
+}
+
+/// The condition decides whether the annotation counts, since an agent that was rolled back leaves it behind.
+fn unreachable_peers(node: &Node) -> Vec<&str> {
+    let reason = find(node, Check::PodNetwork).and_then(|condition| condition.reason.as_deref());
+    match peers_annotation(node) {
+        Some(names) if reason.is_some_and(blames_peers) => names.split(',').collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn peers_annotation(node: &Node) -> Option<&str> {
+    node.metadata.annotations.as_ref()?.get(UNREACHABLE_PEERS).map(String::as_str)
+}
+
+fn blames_peers(reason: &str) -> bool {
+    [ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE].contains(&reason)
 }
 
 fn of_type<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
@@ -164,6 +192,31 @@ mod tests {
             let settled = debouncer.settle(&report, start + Duration::from_secs(second));
             assert_eq!(settled.first().map(|(_, state)| state.status), expected, "at {second} s");
         }
+    }
+
+    #[test]
+    fn a_node_names_its_unreachable_peers_while_its_condition_blames_them() {
+        let states = |outcome: &Outcome| [(Check::PodNetwork, State::of(outcome))];
+        let missing = states(&Outcome::Failed(Failure {
+            unreachable_peers: vec!["w1".to_owned(), "w2".to_owned()],
+            ..Failure::new(SOME_PEERS_UNREACHABLE, "cause", "remedy")
+        }));
+        let passing = states(&Outcome::Passed(String::new()));
+        let annotated = peers_patch(&Node::default(), &missing).unwrap();
+        let node = |states: &[(Check, State)]| -> Node {
+            let mut json = patch(&Node::default(), states, Timestamp::UNIX_EPOCH);
+            json["metadata"] = annotated["metadata"].clone();
+            api::decode::from_value(&json).unwrap()
+        };
+
+        assert_eq!(unreachable_peers(&node(&missing)), ["w1", "w2"]);
+        assert!(unreachable_peers(&node(&passing)).is_empty());
+
+        assert_eq!(peers_patch(&node(&missing), &missing), None);
+        assert_eq!(peers_patch(&node(&missing), &[]), None);
+        assert_eq!(peers_patch(&Node::default(), &passing), None);
+        let removal = json!({"metadata": {"annotations": {"windlass.dev/unreachable-peers": null}}});
+        assert_eq!(peers_patch(&node(&missing), &passing), Some(removal));
     }
 
     #[test]

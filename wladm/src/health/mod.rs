@@ -76,6 +76,9 @@ pub(crate) struct Failure {
     pub reason: String,
     pub cause: String,
     pub remedy: String,
+    /// The nodes whose pods a probe missed, if nothing on this host explains that. Only the agent knows them.
+    #[serde(skip)]
+    pub unreachable_peers: Vec<String>,
 }
 
 impl Check {
@@ -115,7 +118,12 @@ impl Outcome {
 
 impl Failure {
     pub(crate) fn new(reason: &str, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), cause: cause.into(), remedy: remedy.into() }
+        Self {
+            reason: reason.to_owned(),
+            cause: cause.into(),
+            remedy: remedy.into(),
+            unreachable_peers: Vec::new(),
+        }
     }
 }
 

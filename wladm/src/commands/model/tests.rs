@@ -175,15 +175,21 @@ fn the_record_the_members_and_the_nodes_must_agree() {
 #[test]
 fn the_one_node_that_others_miss_is_named_instead_of_them() {
     let missing = |name: &str, missed: &str| {
-        let message = format!(
-            "pods of this node cannot reach the pods of {missed}, although the hosts reach each other. Remedy: x"
-        );
-        node(name, "True", &message)
+        let mut node = node(name, "True", "cause. Remedy: x");
+        node.metadata.annotations = Some([("windlass.dev/unreachable-peers".into(), missed.into())].into());
+        node.status.as_mut().unwrap().conditions.as_mut().unwrap()[1].reason =
+            Some("SomeNodesUnreachable".into());
+        node
     };
-    let nodes = [missing("cp1", "bad"), node("bad", "True", ""), missing("b", "bad"), missing("c", "b, bad")];
+    let nodes = [missing("cp1", "bad"), node("bad", "True", ""), missing("b", "bad"), missing("c", "b,bad")];
     let found = |nodes: &[Node]| status(&seen_from_cp1(nodes), Member::default());
     assert_eq!(found(&nodes), ["Fault PodsUnreachable bad", "Fault PodNetworkProblem c"]);
     assert_eq!(found(&nodes[..2]), ["Fault PodNetworkProblem cp1"], "one report decides nothing");
+
+    // An agent of 0.5.0 names no peers, so its own failure is reported.
+    let mut earlier = nodes[..3].to_vec();
+    earlier[0].metadata.annotations = None;
+    assert_eq!(found(&earlier), ["Fault PodNetworkProblem b", "Fault PodNetworkProblem cp1"]);
 }
 
 #[test]
