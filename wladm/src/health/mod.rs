@@ -44,8 +44,7 @@ pub(crate) enum Check {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// The checks that may fail a join, or stop or roll back a change. No check is ever added to them: what it finds
-    /// may be older than the upgrade that brings it, and the wladm of 0.4.0, which may be the one that judges that
-    /// upgrade, rejects a report with a check that it does not know.
+    /// may be older than the upgrade that brings it.
     Gating,
     /// Also the checks that fail only `wladm status`.
     All,

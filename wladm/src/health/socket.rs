@@ -19,7 +19,6 @@ use crate::node::host::Host;
 
 const DIRECTORY: &str = "/run/windlass/health";
 const GATING_SOCKET: &str = "agent.sock";
-/// Agents before 0.5.0 lack it.
 const ALL_SOCKET: &str = "all.sock";
 /// Covers a round that is under way and the requested one, when every probe and call in them times out.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -54,7 +53,6 @@ impl Listener {
             };
             bind().with_context(|| format!("cannot listen on {}", path.display()))
         };
-        // In this order, no command takes a starting agent for an earlier one.
         Ok(Self { all: listen(ALL_SOCKET)?, gating: listen(GATING_SOCKET)? })
     }
 
@@ -97,13 +95,11 @@ pub(crate) async fn request_scope(host: &Host, scope: Scope) -> Result<Option<Re
 }
 
 async fn exchange(directory: &Path, scope: Scope) -> Result<Report> {
-    let stream = if scope == Scope::All
-        && let Ok(stream) = UnixStream::connect(directory.join(ALL_SOCKET)).await
-    {
-        stream
-    } else {
-        UnixStream::connect(directory.join(GATING_SOCKET)).await?
+    let socket = match scope {
+        Scope::Gating => GATING_SOCKET,
+        Scope::All => ALL_SOCKET,
     };
+    let stream = UnixStream::connect(directory.join(socket)).await?;
     let mut bytes = Vec::new();
     stream.take(MAX_REPORT_BYTES).read_to_end(&mut bytes).await?;
 
@@ -128,16 +124,16 @@ mod tests {
     use crate::health::{Check, Outcome};
 
     #[tokio::test]
-    async fn the_wladm_of_0_4_0_gets_only_the_checks_that_it_knows() {
+    async fn each_socket_gives_the_checks_of_its_scope() {
         let directory = tempfile::tempdir().unwrap();
         let listener = Listener::bind_in(directory.path()).unwrap();
         let report = Report::from(Check::ALL.map(|check| (check, Outcome::Passed(String::new()))));
         let serve = async || listener.accept().await.unwrap().respond(report.clone()).await.unwrap();
 
-        let mut earlier = UnixStream::connect(directory.path().join("agent.sock")).await.unwrap();
+        let mut gating = UnixStream::connect(directory.path().join("agent.sock")).await.unwrap();
         serve().await;
         let mut text = String::new();
-        earlier.read_to_string(&mut text).await.unwrap();
+        gating.read_to_string(&mut text).await.unwrap();
         assert_eq!(
             text,
             r#"{"Store":{"Passed":""},"PodNetwork":{"Passed":""},"Service":{"Passed":""},"Dns":{"Passed":""}}"#
@@ -150,11 +146,9 @@ mod tests {
     #[tokio::test]
     async fn an_agent_of_another_release_gives_the_checks_that_both_know() {
         let directory = tempfile::tempdir().unwrap();
-        // As after a rollback, the other socket's file is left.
-        let Listener { gating, all } = Listener::bind_in(directory.path()).unwrap();
-        drop(all);
+        let listener = Listener::bind_in(directory.path()).unwrap();
         let serve = async {
-            let mut stream = gating.accept().await.unwrap().0;
+            let mut stream = listener.all.accept().await.unwrap().0;
             stream.write_all(br#"{"Dns":{"Passed":""},"Later":{"Unheard":1}}"#).await.unwrap();
         };
 

@@ -4,7 +4,7 @@ use std::io::{BufWriter, Write};
 use std::slice;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use client::{Client, ListOptions, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -113,10 +113,6 @@ fn serve(host: &Host, invitation: &str) -> Result<()> {
         }
         Request::Restore { volume, overwrite, demand } => {
             restore(&mut connection, &Destination::new(host, &volume, overwrite), demand)
-        }
-        Request::Import(_) => {
-            let why = "its release is newer than this wladm's: finish the upgrade of the cluster";
-            respond(&mut connection, Err(anyhow!(why)))
         }
         Request::ExactImport(request) => import::serve(&mut connection, host, &request),
     }

@@ -183,9 +183,6 @@ async fn another_release_is_told_apart() {
     let offered = Upload::offer(asynchronous(near), node.request(Existing::Nothing), TIMEOUT).await;
     assert!(offered.err().unwrap().to_string().contains("finish the upgrade"));
 
-    let earlier = r#"{"import": {"volume": {}, "overwrite": false, "demand": {}, "format": "tar"}}"#;
-    assert!(matches!(serde_json::from_str(earlier).unwrap(), Request::Import(_)));
-
     let mut later = serde_json::json!(node.request(Existing::Nothing));
     later["exclude"] = "*.tmp".into();
     assert!(serde_json::from_value::<ImportRequest>(later).is_err());

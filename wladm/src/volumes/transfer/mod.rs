@@ -55,11 +55,11 @@ pub(super) const MAX_TRANSFER_TIME: Duration = BackupConfig::MAX_NODE_TIMEOUT;
 pub(super) enum Request {
     /// The agent sends the data in chunks, and responds with its `Stats`.
     Save(Volume),
-    /// The agent runs hooks, and names the instant for `SaveSince`. Earlier releases close the connection.
+    /// The agent runs hooks, and names the instant for `SaveSince`.
     Hold(HoldRequest),
     /// As `Save`, but a file counts as changed from an instant that several volumes share.
     SaveSince { volume: Volume, since: Timestamp },
-    /// The agent makes staging copies, and keeps them until the connection ends. Earlier releases close it at once.
+    /// The agent makes staging copies, and keeps them until the connection ends.
     Stage(StageRequest),
     /// As `Save`, for the staging copy of the volume at this position in a `Stage` request.
     SaveStaged { id: u64, index: usize },
@@ -70,9 +70,7 @@ pub(super) enum Request {
         #[serde(default)]
         demand: Demand,
     },
-    /// The import of 0.4.0, whose digest omits ACLs and attributes. The agent responds with an error.
-    Import(serde_json::Value),
-    /// See [`super::import`]. Earlier releases close the connection.
+    /// See [`super::import`].
     ExactImport(ImportRequest),
 }
 

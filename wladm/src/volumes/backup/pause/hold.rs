@@ -113,10 +113,7 @@ impl SentRequest {
 impl Hold {
     fn begin(SentRequest { mut connection, limits }: SentRequest) -> Result<(Self, Vec<Problem>)> {
         begin_phase(&mut connection, limits.pre);
-        // An earlier release's agent closes the connection instead of sending its first heartbeat.
-        read_line::<Message>(&mut connection)
-            .ok()
-            .context("the node's agent did not respond, and may be of an earlier release")?;
+        read_line::<Message>(&mut connection).ok().context("the node's agent did not respond")?;
         let Message::Held { since, problems } = receive(&mut connection)? else {
             bail!("the agent sent an unexpected message");
         };

@@ -203,7 +203,7 @@ impl Pauser {
             Err(error) => return unless_unused(error),
         };
 
-        // No pod stops for a copy that cannot be made. An earlier release's agent connects, which is enough.
+        // No pod stops for a copy that cannot be made.
         let sent = HoldRequest::default().send(transfers, site.node)?;
         _ = sent.hold(transfers, site.node).and_then(|(hold, _)| hold.release());
 

@@ -86,10 +86,7 @@ impl Staging {
         let mut staging =
             Self { id, connection: transfers.request(node, &request, limit)?, timeout: transfers.timeout };
 
-        // An earlier release's agent closes the connection instead.
-        read_line::<Message>(&mut staging.connection)
-            .ok()
-            .context("the node's agent did not respond, and may be of an earlier release")?;
+        read_line::<Message>(&mut staging.connection).ok().context("the node's agent did not respond")?;
         match staging.result(limit, &|| {})? {
             Message::Staged => Ok(staging),
             _ => bail!("the agent sent an unexpected message"),
