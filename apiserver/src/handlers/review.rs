@@ -87,7 +87,7 @@ async fn access(
     if is_from_kubelet
         && handlers.authenticator.revocations.covers_kubelet_client(&user.name, certificate.as_deref())
     {
-        let reason = "a certificate of this user is revoked; connect through the API server";
+        let reason = format!("{}; connect through the API server", defaults::message::REVOKED);
         return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
     }
     let decision = handlers.authorizer.decide(&user, &access_of(spec)).await?;

@@ -36,7 +36,6 @@ const HOST: &str = "HostProblem";
 const POD_NETWORK: &str = "PodNetworkProblem";
 const PATH_MTU: &str = "PathMTUProblem";
 const STORE: &str = "StoreProblem";
-const REMEDY: &str = ". Remedy: ";
 
 pub(super) fn examine(facts: &Facts, node: &Value) -> Finding {
     let mut causes = Vec::from_iter(not_ready(node));
@@ -92,7 +91,9 @@ pub(super) fn network_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
 fn failed_checks(node: &Value) -> Vec<Cause> {
     let cause = |(condition, predicate): &(&'static str, &str)| {
         let message = node.condition(condition).text("message");
-        let (evidence, remedy) = message.split_once(REMEDY).unwrap_or((message, "run `wladm status`"));
+        let (evidence, remedy) = message
+            .split_once(defaults::message::REMEDY_SEPARATOR)
+            .unwrap_or((message, "run `wladm status`"));
         // The node reaches other peers, so the fault is likelier to be with those that the evidence names.
         let (predicate, severity) = if node.condition(condition).text("reason") == "SomeNodesUnreachable" {
             ("cannot reach the pods of some other nodes", Severity::Suspected)

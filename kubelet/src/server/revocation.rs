@@ -14,8 +14,6 @@ use tracing::warn;
 
 /// The key in a user's `extra` for the client certificate, as base64 of its DER.
 pub(super) const CERTIFICATE: &str = defaults::key::CLIENT_CERTIFICATE;
-/// How the reason of a review begins if the revocation list denied it, and not an authorizer.
-const REVOKED: &str = "a certificate of this user is revoked";
 const RESULT_TTL: Duration = Duration::from_secs(30);
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the last result stands after a review has failed.
@@ -68,7 +66,9 @@ pub(super) async fn review(client: &Client, user: &User) -> anyhow::Result<bool>
     let target = Target::of::<SubjectAccessReview>();
     let response = client.create(&target, review.to_string().into(), &WriteOptions::default()).await?;
     let response: Value = serde_json::from_slice(&response)?;
-    Ok(response["status"]["reason"].as_str().is_some_and(|reason| reason.starts_with(REVOKED)))
+    Ok(response["status"]["reason"]
+        .as_str()
+        .is_some_and(|reason| reason.starts_with(defaults::message::REVOKED)))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use defaults::message::load_balancer::{IN_USE, NO_RANGE, OUTSIDE_RANGE};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 
@@ -126,7 +127,7 @@ fn plan(service: &Service, range: AddressRange, others: &[Arc<Service>]) -> Plan
         let ingress =
             service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         if ingress.is_none_or(Vec::is_empty) {
-            plan.failures.push("the controller manager has no --load-balancer-range".to_owned());
+            plan.failures.push(format!("the controller manager {NO_RANGE}"));
         }
         return plan;
     }
@@ -231,8 +232,8 @@ fn choose(
 
     if let Some(requested) = requested {
         return match obstacle(requested) {
-            _ if !pool.contains(requested) => Err(format!("{requested} is not in the load-balancer range")),
-            Some(why) => Err(format!("{requested} is in use by another service: {why}")),
+            _ if !pool.contains(requested) => Err(format!("{requested} is {OUTSIDE_RANGE}")),
+            Some(why) => Err(format!("{requested} is {IN_USE} another service: {why}")),
             None => Ok(requested),
         };
     }

@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "most names say it all")]
 
 pub mod key;
+pub mod message;
 
 /// An `_OPS` port serves health and metrics. See docs/install/ports.md.
 pub mod port {

@@ -20,8 +20,6 @@ pub(crate) const NAME: &str = "windlass-revocations";
 const FORMAT: Format = Format { name: "revocation", version: 1 };
 /// The key in a review's `extra` for the client certificate.
 const REVIEWED_CERTIFICATE: &str = defaults::key::CLIENT_CERTIFICATE;
-/// How the reason of a review begins if the revocation list denied it, and not an authorizer.
-const REVOKED: &str = "a certificate of this user is revoked";
 /// Keeps the list within the size limit of a Secret.
 const MAX_ENTRIES: usize = 3_000;
 
@@ -58,7 +56,9 @@ pub(crate) async fn is_revoked(kubelet: &Client, user: &str, certificate: &[u8])
     let target = Target::of::<SubjectAccessReview>();
     let response = kubelet.create(&target, review.to_string().into(), &WriteOptions::default()).await?;
     let response: Value = serde_json::from_slice(&response)?;
-    Ok(response["status"]["reason"].as_str().is_some_and(|reason| reason.starts_with(REVOKED)))
+    Ok(response["status"]["reason"]
+        .as_str()
+        .is_some_and(|reason| reason.starts_with(defaults::message::REVOKED)))
 }
 
 /// The list's resourceVersion.

@@ -23,6 +23,7 @@ mod stand_ins;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use defaults::message::REMEDY_SEPARATOR;
 use serde::{Deserialize, Serialize};
 
 /// The outcomes of one round. A check that the round left out has none.
@@ -126,9 +127,8 @@ impl Failure {
     }
 }
 
-/// `wlctl why` splits a condition's message at "Remedy: ".
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}. Remedy: {}", self.cause, self.remedy)
+        write!(formatter, "{}{REMEDY_SEPARATOR}{}", self.cause, self.remedy)
     }
 }

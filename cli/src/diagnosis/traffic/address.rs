@@ -1,5 +1,6 @@
 //! The address at which clients outside the cluster reach a Service, an Ingress or a Gateway.
 
+use defaults::message::load_balancer::{IN_USE, NO_RANGE, OUTSIDE_RANGE};
 use serde_json::Value;
 
 use crate::diagnosis::facts::Facts;
@@ -36,16 +37,16 @@ pub(crate) fn of_service(facts: &Facts, service: &Value) -> Option<Cause> {
     let cause = match class {
         Some(class) => cause.remedy(&format!("Check that a controller runs for its loadBalancerClass {class}, or create it again without that.")),
         None if condition["reason"] == "PortConflict" => cause.remedy("Use another port, or have an administrator set loadBalancerRange."),
-        None if evidence.contains("has no --load-balancer-range") => {
+        None if evidence.contains(NO_RANGE) => {
             cause.remedy("Unless another load balancer is installed, have an administrator set loadBalancerRange or nodeLoadBalancer.")
         }
-        None if evidence.contains("not in the load-balancer range") || evidence.contains("in use by") => {
+        None if evidence.contains(OUTSIDE_RANGE) || evidence.contains(IN_USE) => {
             cause.remedy("Ask for a free address of the cluster's loadBalancerRange, or for none.")
         }
         None => cause,
     };
     Some(cause.evidence(&evidence).transient_if(
-        facts.age(service) < ASSIGN_SECONDS && (evidence.is_empty() || evidence.contains("has no --")),
+        facts.age(service) < ASSIGN_SECONDS && (evidence.is_empty() || evidence.contains(NO_RANGE)),
     ))
 }
 
