@@ -7,7 +7,7 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use process::Reloading;
 
 use super::authorization_config::{self, Mode};
-use super::node::{NodeAuthorizer, UNRELATED};
+use super::node::NodeAuthorizer;
 use super::rbac::Rbac;
 use crate::error::{Error, aggregate};
 use crate::request::{Access, User};
@@ -26,15 +26,17 @@ pub(crate) struct Decision {
     pub(crate) reason: String,
     /// Why webhooks failed. Never set if the request is allowed.
     pub(crate) error: Option<String>,
+    /// Whether the Node authorizer has found no relationship between the node and the object.
+    pub(super) is_unrelated: bool,
 }
 
 impl Decision {
     pub(super) fn allow(reason: impl Into<String>) -> Self {
-        Self { allowed: true, denied: false, reason: reason.into(), error: None }
+        Self { allowed: true, ..Self::no_opinion(reason) }
     }
 
     pub(super) fn no_opinion(reason: impl Into<String>) -> Self {
-        Self { allowed: false, denied: false, reason: reason.into(), error: None }
+        Self { reason: reason.into(), ..Self::default() }
     }
 }
 
@@ -109,7 +111,7 @@ impl Authorizer {
             if decision.allowed || decision.denied {
                 return Ok(decision);
             }
-            is_unrelated |= matches!(mode, Mode::Node) && decision.reason.starts_with(UNRELATED);
+            is_unrelated |= decision.is_unrelated;
             reasons.push(decision.reason);
             errors.extend(decision.error);
         }

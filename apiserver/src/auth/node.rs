@@ -18,8 +18,12 @@ use crate::error::Error;
 use crate::request::{Access, User};
 use crate::storage::Caches;
 
-/// The start of the one reason that a lagging cache can cause.
-pub(super) const UNRELATED: &str = "no relationship found";
+/// Why the Node authorizer does not allow a request.
+enum Rejection {
+    /// The object is not known to concern the node. Only this can be due to a lagging cache.
+    Unrelated,
+    Other(String),
+}
 
 /// The Node authorizer.
 pub(crate) struct NodeAuthorizer {
@@ -50,7 +54,11 @@ impl NodeAuthorizer {
             if access.is_resource() { self.authorize_resource(caches, node, access).await? } else { None };
         Ok(match allowed {
             Some(Ok(())) => Decision::allow(""),
-            Some(Err(why)) => Decision::no_opinion(why),
+            Some(Err(Rejection::Unrelated)) => Decision {
+                is_unrelated: true,
+                ..Decision::no_opinion(format!("no relationship found between node '{node}' and this object"))
+            },
+            Some(Err(Rejection::Other(why))) => Decision::no_opinion(why),
             None if self.rules.iter().any(|rule| rbac::allows(rule, access)) => Decision::allow(""),
             None => Decision::default(),
         })
@@ -62,7 +70,7 @@ impl NodeAuthorizer {
         caches: &Caches,
         node: &str,
         access: &Access,
-    ) -> Result<Option<Result<(), String>>, Error> {
+    ) -> Result<Option<Result<(), Rejection>>, Error> {
         let related = |kind| self.is_related(caches, node, kind, access);
         let result = match (access.group.as_str(), access.resource.as_str()) {
             ("", "secrets" | "configmaps") => {
@@ -126,7 +134,7 @@ impl NodeAuthorizer {
                 "list" | "watch" => {
                     reject("can only list/watch podcertificaterequests with nodeName field selector")
                 }
-                verb => Err(format!("nodes may not {verb} podcertificaterequests")),
+                verb => reject(&format!("nodes may not {verb} podcertificaterequests")),
             },
             _ => return Ok(None),
         };
@@ -139,7 +147,7 @@ impl NodeAuthorizer {
         node: &str,
         kind: Kind,
         access: &Access,
-    ) -> Result<Result<(), String>, Error> {
+    ) -> Result<Result<(), Rejection>, Error> {
         if access.name.is_empty() {
             return Ok(reject("No Object name found"));
         }
@@ -170,7 +178,7 @@ impl NodeAuthorizer {
                 }
                 _ => direct(),
             };
-        Ok(if related { Ok(()) } else { Err(format!("{UNRELATED} between node '{node}' and this object")) })
+        Ok(if related { Ok(()) } else { Err(Rejection::Unrelated) })
     }
 
     /// Whether the volume is a local one of the node, or a pod of the node claims it.
@@ -282,11 +290,11 @@ fn needs_secret(volume: &PersistentVolume, namespace: &str, name: &str) -> bool 
         })
 }
 
-fn reject(why: &str) -> Result<(), String> {
-    Err(why.to_owned())
+fn reject(why: &str) -> Result<(), Rejection> {
+    Err(Rejection::Other(why.to_owned()))
 }
 
-fn get_one(access: &Access, related: Result<(), String>) -> Result<(), String> {
+fn get_one(access: &Access, related: Result<(), Rejection>) -> Result<(), Rejection> {
     match (&*access.verb, access.subresource.as_str()) {
         ("get", "") => related,
         ("get", _) => reject("cannot get subresource"),
@@ -294,7 +302,7 @@ fn get_one(access: &Access, related: Result<(), String>) -> Result<(), String> {
     }
 }
 
-fn read_one(access: &Access) -> Result<(), String> {
+fn read_one(access: &Access) -> Result<(), Rejection> {
     if !matches!(&*access.verb, "get" | "list" | "watch") {
         return reject("can only read resources of this type");
     }
@@ -309,7 +317,7 @@ fn selects_node(node: &str, access: &Access) -> bool {
         .is_ok_and(|fields| fields.exact("spec.nodeName") == Some(node))
 }
 
-fn lease(node: &str, access: &Access) -> Result<(), String> {
+fn lease(node: &str, access: &Access) -> Result<(), Rejection> {
     if !matches!(&*access.verb, "get" | "create" | "update" | "patch" | "delete") {
         return reject("can only get, create, update, patch, or delete a node lease");
     }
@@ -322,7 +330,7 @@ fn lease(node: &str, access: &Access) -> Result<(), String> {
     Ok(())
 }
 
-fn csi_node(node: &str, access: &Access) -> Result<(), String> {
+fn csi_node(node: &str, access: &Access) -> Result<(), Rejection> {
     if !matches!(&*access.verb, "get" | "create" | "update" | "patch" | "delete") {
         return reject("can only get, create, update, patch, or delete a CSINode");
     }
@@ -335,16 +343,16 @@ fn csi_node(node: &str, access: &Access) -> Result<(), String> {
     Ok(())
 }
 
-fn own_node(node: &str, access: &Access) -> Result<(), String> {
+fn own_node(node: &str, access: &Access) -> Result<(), Rejection> {
     match (access.subresource.as_str(), &*access.verb) {
         // Admission (NodeRestriction) keeps a kubelet to its own node.
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
         ("", "get" | "list" | "watch") if access.name == node => Ok(()),
         ("", "get" | "list" | "watch") if access.name.is_empty() => {
-            Err(format!("node '{node}' cannot read all nodes, only its own Node object"))
+            reject(&format!("node '{node}' cannot read all nodes, only its own Node object"))
         }
         ("", "get" | "list" | "watch") => {
-            Err(format!("node '{node}' cannot read '{}', only its own Node object", access.name))
+            reject(&format!("node '{node}' cannot read '{}', only its own Node object", access.name))
         }
         _ => reject(""),
     }

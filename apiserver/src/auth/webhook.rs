@@ -73,7 +73,7 @@ impl AuthorizationWebhook {
         let AccessStatus { allowed, denied, reason } =
             self.client.review("SubjectAccessReview", spec).await?;
         let (denied, reason) = (denied == Some(true), reason.unwrap_or_default());
-        Ok(Decision { allowed: allowed == Some(true) && !denied, denied, reason, error: None })
+        Ok(Decision { allowed: allowed == Some(true) && !denied, denied, reason, ..Decision::default() })
     }
 }
 
