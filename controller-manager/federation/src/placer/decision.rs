@@ -63,6 +63,8 @@ pub(super) struct Slot {
     pub(super) is_surplus: bool,
     pub(super) copy: Option<Arc<MemberCopy>>,
     pub(super) progress: Progress,
+    /// Whether the copy is idle, and stays as it is because it rejects the update.
+    pub(super) is_update_skipped: bool,
     /// Whether it is known what runs there, or that the member is lost.
     pub(super) is_known: bool,
 }
@@ -196,6 +198,7 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
             is_surplus,
             copy,
             progress,
+            is_update_skipped: false,
             is_known: false,
         };
         slots.insert(name.clone(), slot);
@@ -253,6 +256,7 @@ fn protected(
         is_surplus: false,
         copy: copy.clone(),
         progress: Progress::default(),
+        is_update_skipped: false,
         is_known: false,
     })
 }

@@ -462,6 +462,8 @@ impl Placer {
         };
         let (failure, task) =
             (record.failure.filter(|(of, _)| *of == desired.hash()), settled.is_none().then_some(task));
+        // Only a skipped update fails, and yet counts as applied.
+        slot.is_update_skipped = settled.is_none() && matches!(failure, Some((_, (State::Applied, _))));
         slot.progress = settled.or(failure.map(|(_, progress)| progress)).unwrap_or_default();
         task
     }

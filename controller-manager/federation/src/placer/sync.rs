@@ -9,7 +9,6 @@ use super::copy::MemberCopy;
 use super::decision::DesiredCopy;
 use super::hub::Hub;
 use super::syncer::{Applied, Record, Syncer, Task};
-use super::warnings::SKIPPED;
 use crate::kinds::{CLAIM, DEPLOYMENT, Id, STATEFUL_SET};
 use crate::member::Fleet;
 use crate::policy;
@@ -146,7 +145,7 @@ async fn send(
         }
         // Creating the copy anew could lose a volume that binds meanwhile, or run a Job again.
         Err(error) if stays_idle && is_about_content(&error) => {
-            fail(State::Applied, format!("{SKIPPED}: {error}"));
+            fail(State::Applied, format!("the idle copy rejects the update, and stays as it is: {error}"));
             Ok(Next::After(SKIPPED_RETRY_DELAY))
         }
         Err(error) => {

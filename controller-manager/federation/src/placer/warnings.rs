@@ -19,9 +19,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// A lasting warning is repeated before its event expires.
 const REPEAT_PERIOD: Duration = Duration::from_secs(30 * 60);
 
-/// How the message of a skipped update begins.
-pub(super) const SKIPPED: &str = "the idle copy rejects the update, and stays as it is";
-
 /// For each template with a warning, the warning's hash and when it is next due.
 #[derive(Default)]
 pub(super) struct Warnings(Mutex<BTreeMap<Id, (u64, Instant)>>);
@@ -64,10 +61,11 @@ fn warning(id: &Id, decision: &Decision) -> Option<(&'static str, String)> {
         Some((State::Applied, Some(why))) => Some(("CopyRetained", format!("{name}: {why}"))),
         _ => None,
     });
-    let skipped = decision.slots.iter().find_map(|(name, slot)| {
-        let why = slot.progress.1.as_ref().filter(|why| why.starts_with(SKIPPED))?;
-        Some(("UpdateSkipped", format!("{name}: {why}")))
-    });
+    let skipped =
+        decision.slots.iter().filter(|(_, slot)| slot.is_update_skipped).find_map(|(name, slot)| {
+            let why = slot.progress.1.as_ref()?;
+            Some(("UpdateSkipped", format!("{name}: {why}")))
+        });
     rejection(decision).map(|message| ("FailedPlacement", message)).or(skipped).or(retained)
 }
 
