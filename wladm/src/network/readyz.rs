@@ -1,5 +1,6 @@
 //! Asks a `/readyz` endpoint, and quotes the checks that fail.
 
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
@@ -11,7 +12,22 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 /// How much is quoted of a response that lists no checks.
 const MAX_EXCERPT_CHARS: usize = 300;
 
-/// Fails unless `path` responds with success. The error quotes the checks that fail.
+/// A response other than success. Its message quotes the checks that fail.
+#[derive(Debug)]
+pub(crate) struct ErrorResponse {
+    pub status: http::StatusCode,
+    pub body: String,
+}
+
+impl fmt::Display for ErrorResponse {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&failing_checks(self.status, &self.body))
+    }
+}
+
+impl std::error::Error for ErrorResponse {}
+
+/// Fails unless `path` responds with success, with an [`ErrorResponse`] if it responds at all.
 pub(crate) async fn get(client: &Client, path: &str, limit: Duration) -> Result<()> {
     let call = async {
         let response = match client.rest().send(http::Request::get(path).body(Default::default())?).await {
@@ -22,7 +38,10 @@ pub(crate) async fn get(client: &Client, path: &str, limit: Duration) -> Result<
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
         let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        ensure!(status.is_success(), failing_checks(status, &String::from_utf8_lossy(&body)));
+        ensure!(
+            status.is_success(),
+            ErrorResponse { status, body: String::from_utf8_lossy(&body).into_owned() }
+        );
         Ok(())
     };
     tokio::time::timeout(limit, call).await.map_err(|_| anyhow!("no response in {limit:?}"))?

@@ -62,9 +62,7 @@ pub(super) async fn unreachable(servers: &[ApiServer], nodes: &[Node]) -> Vec<Di
         let results =
             join_all(asked.iter().map(|(_, server)| readyz::get(&server.client, &path, TIMEOUT))).await;
         let mut results = asked.iter().zip(results);
-        results.find_map(|((_, server), result)| {
-            Some(explain(node, &server.name, &format!("{:#}", result.err()?)))
-        })
+        results.find_map(|((_, server), result)| Some(explain(node, &server.name, &result.err()?)))
     };
 
     let checks = stream::iter(nodes.iter().filter(|node| cluster::is_ready(node)).enumerate()).map(check);
@@ -75,9 +73,11 @@ pub(super) async fn unreachable(servers: &[ApiServer], nodes: &[Node]) -> Vec<Di
 }
 
 /// Only the text of an API server's `error` tells the causes apart.
-fn explain(node: &Node, server: &str, error: &str) -> Difference {
-    let status = error.split_once(": ").and_then(|(_, body)| serde_json::from_str::<Value>(body).ok());
-    let error = status.as_ref().and_then(|status| status["message"].as_str()).unwrap_or(error);
+fn explain(node: &Node, server: &str, error: &anyhow::Error) -> Difference {
+    let response = error.downcast_ref::<readyz::ErrorResponse>();
+    let status = response.and_then(|response| serde_json::from_str::<Value>(&response.body).ok());
+    let text = format!("{error:#}");
+    let error = status.as_ref().and_then(|status| status["message"].as_str()).unwrap_or(&text);
 
     let name = node.name();
     let port = defaults::port::KUBELET;
@@ -109,6 +109,7 @@ fn explain(node: &Node, server: &str, error: &str) -> Difference {
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
     use serde_json::json;
 
     use super::*;
@@ -118,17 +119,20 @@ mod tests {
         let report = r#"{"release":"0.4.0","configured":true}"#;
         let node = json!({"metadata": {"name": "w1", "annotations": {"windlass.dev/host": report}}});
         let node: Node = api::decode::from_value(&node).unwrap();
+        let refused = readyz::ErrorResponse {
+            status: http::StatusCode::SERVICE_UNAVAILABLE,
+            body: r#"{"message":"[fd00::2]:10250: connection refused"}"#.to_owned(),
+        };
+
         for (error, remedy) in [
-            (
-                r#"503 Service Unavailable: {"message":"[fd00::2]:10250: connection refused"}"#,
-                "listens on port 10250",
-            ),
-            ("invalid peer certificate: Expired", "wladm certs check"),
-            ("no response in 5s", "behind NAT"),
+            (anyhow!(refused), "listens on port 10250"),
+            (anyhow!("invalid peer certificate: Expired"), "wladm certs check"),
+            (anyhow!("no response in 5s"), "behind NAT"),
         ] {
-            let found = explain(&node, "cp1", error);
+            let found = explain(&node, "cp1", &error);
+            assert!(!found.failure.cause.contains("message"), "{found}");
             assert!(found.severity == Severity::Fault && found.failure.remedy.contains(remedy), "{found}");
         }
-        assert_eq!(explain(&Node::default(), "cp1", "").severity, Severity::Drift);
+        assert_eq!(explain(&Node::default(), "cp1", &anyhow!("no response")).severity, Severity::Drift);
     }
 }
