@@ -142,8 +142,8 @@ impl HostArgs {
                 command!("wladm address change --address {}", crate::text::comma_separated(&self.address))
         );
         // A worker may need to rejoin before it can move.
-        if let Some(problem) = address::diagnose(host)?.pop().filter(|_| host.machine.control_plane) {
-            return Err(anyhow!(problem));
+        if let Some(problem) = address::diagnose(host)?.filter(|_| host.machine.control_plane) {
+            return Err(anyhow!("{problem}"));
         }
         self.ensure_same_setup(host)
     }
@@ -184,7 +184,11 @@ impl HostArgs {
 pub(crate) fn ensure_still_member(host: &Host, cluster: &ClusterRecord) -> Result<()> {
     ensure!(
         host.store.is_none() || cluster.store_members().any(|one| *one == host.machine),
-        if address::Journal::find(host)?.is_some() { address::UNFINISHED } else { NO_LONGER_MEMBER }
+        if address::Journal::find(host)?.is_some() {
+            address::Problem::unfinished_change().to_string()
+        } else {
+            NO_LONGER_MEMBER.to_owned()
+        }
     );
     Ok(())
 }

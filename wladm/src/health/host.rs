@@ -17,8 +17,7 @@ pub(crate) fn missing_foundations(host: &Host) -> Result<Vec<Failure>> {
     for (cause, remedy) in data_links::missing_disks(host) {
         failures.push(Failure::new("DataDiskMissing", cause, remedy));
     }
-    for problem in address::diagnose(host)? {
-        let (cause, remedy) = problem.split_once(": ").expect("a problem ends with its remedy");
+    if let Some(address::Problem { cause, remedy }) = address::diagnose(host)? {
         failures.push(Failure::new("AddressChanged", cause, remedy));
     }
     Ok(failures)

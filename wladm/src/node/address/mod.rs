@@ -20,12 +20,30 @@ use crate::text::comma_separated;
 pub const RECONNECT_HINT: &str =
     "if the control plane has a new address, run `wladm address reconnect IP` here";
 
-/// The problem of a host that has a [`Journal`].
-pub(crate) const UNFINISHED: &str =
-    "the change of this host's address is unfinished: run `wladm address change`";
+/// A recorded address of this host is gone, or its change is unfinished.
+pub(crate) struct Problem {
+    pub cause: String,
+    pub remedy: String,
+}
 
-/// Reports, with the remedy, that a recorded address of this host is gone or that a change is unfinished.
-pub(crate) fn diagnose(host: &Host) -> Result<Vec<String>> {
+impl Problem {
+    /// The problem of a host that has a [`Journal`].
+    pub(crate) fn unfinished_change() -> Self {
+        Self {
+            cause: "the change of this host's address is unfinished".to_owned(),
+            remedy: "run `wladm address change`".to_owned(),
+        }
+    }
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}: {}", self.cause, self.remedy)
+    }
+}
+
+/// What is wrong with this host's addresses, if anything.
+pub(crate) fn diagnose(host: &Host) -> Result<Option<Problem>> {
     let assigned = interfaces::assigned()?;
     let find =
         |own: IpAddr| assigned.iter().filter(|entry| entry.address == own).max_by_key(|entry| entry.is_up);
@@ -33,18 +51,18 @@ pub(crate) fn diagnose(host: &Host) -> Result<Vec<String>> {
     let gone = Vec::from_iter(host.addresses().filter(|own| find(*own).is_none()));
     if !gone.is_empty() {
         let remedy = remedy(host, &gone);
-        return Ok(vec![format!("this host no longer has its address {}: {remedy}", comma_separated(gone))]);
+        let cause = format!("this host no longer has its address {}", comma_separated(gone));
+        return Ok(Some(Problem { cause, remedy }));
     }
 
     // IPv4 addresses stay on an interface that is down.
     if let Some(entry) = host.addresses().filter_map(find).find(|entry| !entry.is_up) {
-        let interface = &entry.interface;
-        return Ok(vec![format!(
-            "this host's address {} is on an interface that is down: bring {interface} back",
-            entry.address
-        )]);
+        return Ok(Some(Problem {
+            cause: format!("this host's address {} is on an interface that is down", entry.address),
+            remedy: format!("bring {} back", entry.interface),
+        }));
     }
-    Ok(Journal::find(host)?.iter().map(|_| UNFINISHED.to_owned()).collect())
+    Ok(Journal::find(host)?.map(|_| Problem::unfinished_change()))
 }
 
 /// Whether `wladm address change` has work that needs no `--address`.
