@@ -40,7 +40,7 @@ impl Query {
 
     /// The end of a URL with these parameters, such as `?a=1&b=%20`; empty if there are none.
     pub(crate) fn url_suffix(&self) -> String {
-        let encode = |text: &str| api::percent_encode(text, b"");
+        let encode = api::percent_encode;
         let pairs = Vec::from_iter(self.0.iter().map(|(name, value)| encode(name) + "=" + &encode(value)));
         if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
     }
@@ -244,31 +244,13 @@ fn quoted(text: &str) -> String {
 
 /// Whether two digits follow each percent sign.
 pub(crate) fn is_encoded(text: &str) -> bool {
-    let digits = |rest: &str| rest.len() >= 2 && rest.bytes().take(2).all(|byte| byte.is_ascii_hexdigit());
-    text.split('%').skip(1).all(digits)
+    api::malformed_escape(text).is_none()
 }
 
 /// Undoes percent-encoding; in a query a plus is a space.
 pub(crate) fn decode(text: &str, plus_is_space: bool) -> String {
-    if !text.contains(['%', '+']) {
-        return text.to_owned();
-    }
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, tail)) = rest.split_first() {
-        let code =
-            tail.get(..2).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        rest = tail;
-        match (first, code) {
-            (b'%', Some(code)) => {
-                bytes.push(code);
-                rest = &tail[2..];
-            }
-            (b'+', _) if plus_is_space => bytes.push(b' '),
-            _ => bytes.push(first),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    let text = if plus_is_space { &text.replace('+', " ") } else { text };
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// The default field manager: the user agent up to the first slash.

@@ -199,16 +199,11 @@ fn redirect_to_single_slashes(uri: &http::Uri) -> Option<Response<Body>> {
 
 /// Percent-decodes a path. Returns `None` for an ambiguous one, which could bypass the filter.
 fn decode_path(path: &str) -> Option<String> {
-    let (mut bytes, mut rest) = (Vec::new(), path.as_bytes());
-    while let Some((byte, tail)) = rest.split_first() {
-        rest = if *byte == b'%' { tail.get(2..)? } else { tail };
-        bytes.push(if *byte == b'%' {
-            u8::from_str_radix(std::str::from_utf8(&tail[..2]).ok()?, 16).ok()?
-        } else {
-            *byte
-        });
+    if api::malformed_escape(path).is_some() {
+        return None;
     }
-    let path = String::from_utf8(bytes).ok()?;
+
+    let path = percent_encoding::percent_decode_str(path).decode_utf8().ok()?.into_owned();
     let is_ambiguous = path.contains("//")
         || path.contains(char::is_control)
         || path.split('/').any(|part| part == "." || part == "..");

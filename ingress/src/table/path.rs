@@ -1,7 +1,8 @@
 //! Request paths in the one form in which they are matched, and the other ways in which a backend may read them.
 
 use std::borrow::Cow;
-use std::fmt::Write;
+
+use percent_encoding::{AsciiSet, percent_decode, percent_decode_str, percent_encode, percent_encode_byte};
 
 /// Decodes escaped unreserved characters, writes other escapes in upper case, escapes what is not ASCII,
 /// merges slashes and resolves dot segments. `None` for a malformed escape, NUL or a relative path.
@@ -27,14 +28,14 @@ pub(crate) fn normalize_escapes(path: &str) -> Option<String> {
         match byte {
             0 => return None,
             _ if is_unreserved(byte) || (byte.is_ascii() && !is_escaped) => text.push(byte.into()),
-            _ => write!(text, "%{byte:02X}").ok()?,
+            _ => text.push_str(percent_encode_byte(byte)),
         }
         rest = tail;
     }
     Some(text)
 }
 
-pub(super) fn is_unreserved(byte: u8) -> bool {
+fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
 }
 
@@ -93,31 +94,21 @@ pub(crate) fn resolves_to(sent: &str, decoded: &[u8]) -> bool {
 
 /// Escapes a part of a [`decoded`] path again.
 pub(crate) fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        match is_unreserved(byte) || b"/!$&'()*+,;=:@".contains(&byte) {
-            true => text.push(byte.into()),
-            false => _ = write!(text, "%{byte:02X}"),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &api::URL_COMPONENT.remove(b'/').remove(b'!').remove(b'$').remove(b'&').remove(b'\'').remove(b'(').remove(b')').remove(b'*').remove(b'+').remove(b',').remove(b';').remove(b'=').remove(b':').remove(b'@');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
 /// Percent-decodes; a malformed escape stays as it is.
 pub(super) fn decode(text: &str) -> Vec<u8> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, tail)) = rest.split_first() {
-        let byte = escaped(tail).filter(|_| first == b'%');
-        decoded.push(byte.unwrap_or(first));
-        rest = if byte.is_some() { &tail[2..] } else { tail };
-    }
-    decoded
+    percent_decode_str(text).collect()
 }
 
+/// The byte of the escape whose digits start `digits`.
 fn escaped(digits: &[u8]) -> Option<u8> {
-    let digit = |index: usize| char::from(*digits.get(index)?).to_digit(16);
-    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+    let escape = [b'%', *digits.first()?, *digits.get(1)?];
+    let mut decoded = percent_decode(&escape);
+    let byte = decoded.next()?;
+    decoded.next().is_none().then_some(byte)
 }
 
 fn resolve(path: &str) -> String {

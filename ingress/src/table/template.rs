@@ -83,12 +83,7 @@ impl Variables<'_> {
                 Part::Host => text.extend(self.host.bytes()),
                 Part::Path => text.extend(self.path.bytes()),
                 Part::Target => text.extend(target.bytes()),
-                Part::EscapedTarget => {
-                    target.bytes().for_each(|byte| match super::path::is_unreserved(byte) {
-                        true => text.push(byte),
-                        false => _ = write!(text, "%{byte:02X}"),
-                    })
-                }
+                Part::EscapedTarget => text.extend(api::percent_encode(target).bytes()),
                 Part::Query => text.extend(query.bytes()),
                 Part::QueryMark => text.extend((!query.is_empty()).then_some(b'?')),
                 Part::RequestId => match headers.get("x-request-id") {

@@ -180,11 +180,7 @@ fn listing(directory: &Path) -> io::Result<String> {
     for entry in entries {
         let name = entry.file_name();
         let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
-        let encoded = |byte: &u8| match byte {
-            b'-' | b'.' | b'_' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => char::from(*byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        };
-        let link: String = name.as_bytes().iter().map(encoded).collect();
+        let link = percent_encoding::percent_encode(name.as_bytes(), api::URL_COMPONENT);
         let shown = name.to_string_lossy().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         let _ = writeln!(page, "<a href=\"{link}{slash}\">{shown}{slash}</a>");
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex_syntax::hir::{Class, ClassUnicode, Hir, HirKind};
 
 /// A validator: returns the violations of a string.
@@ -375,22 +376,32 @@ fn is_printable(character: char) -> bool {
     ranges.get(next).is_some_and(|range| range.start() <= character)
 }
 
-/// Percent-encodes each byte but RFC 3986's unreserved characters and those of `also_plain`.
-pub fn percent_encode(text: &str, also_plain: &[u8]) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || also_plain.contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
+/// The bytes that are escaped in a component of a URL: all but RFC 3986's unreserved characters.
+pub const URL_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// Percent-encodes a component of a URL.
+pub fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, URL_COMPONENT).to_string()
+}
+
+/// The text from the first percent sign that two hexadecimal digits do not follow. Go rejects such a URL, whereas
+/// `percent_encoding` decodes the rest of it.
+pub fn malformed_escape(text: &str) -> Option<&str> {
+    let is_escape = |rest: &&str| rest.get(1..3).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    text.match_indices('%').map(|(at, _)| &text[at..]).find(|rest| !is_escape(rest))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_escape_needs_two_hexadecimal_digits() {
+        assert_eq!(percent_encode("a-_.~ /%é"), "a-_.~%20%2F%25%C3%A9");
+        for (text, expected) in [("a%2fb%C3", None), ("a%2", Some("%2")), ("%20%+1b", Some("%+1b")), ("%aé", Some("%aé"))] {
+            assert_eq!(malformed_escape(text), expected, "{text}");
+        }
+    }
 
     #[test]
     fn formats_accept_what_upstream_accepts() {

@@ -55,7 +55,7 @@ use serde_json::Value;
 pub use cause::Cause;
 pub use descriptor::Resource;
 pub use field::FieldError;
-pub use formats::{percent_encode, quoted};
+pub use formats::{URL_COMPONENT, malformed_escape, percent_encode, quoted};
 pub use release::{Gate, Release};
 pub use resource::builtin;
 pub use schema::Schema;

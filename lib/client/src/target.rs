@@ -174,7 +174,7 @@ impl PatchKind {
 
 /// Escapes a value for a query string.
 pub fn escape(text: &str) -> String {
-    api::percent_encode(text, b"")
+    api::percent_encode(text)
 }
 
 #[cfg(test)]

@@ -252,7 +252,7 @@ fn container(pod: &Pod, wanted: &str) -> Result<String, Error> {
 
 fn with_query(mut path: String, parameters: &[(&str, String)]) -> String {
     for (at, (name, value)) in parameters.iter().enumerate() {
-        let _ = write!(path, "{}{name}={}", if at == 0 { '?' } else { '&' }, api::percent_encode(value, b""));
+        let _ = write!(path, "{}{name}={}", if at == 0 { '?' } else { '&' }, api::percent_encode(value));
     }
     path
 }

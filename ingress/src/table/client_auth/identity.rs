@@ -118,7 +118,6 @@ fn escape(value: &str) -> String {
 fn escaped_pem(der: &[u8]) -> String {
     const BYTES_PER_LINE: usize = 48;
 
-    let lines: String = der.chunks(BYTES_PER_LINE).map(|line| BASE64_STANDARD.encode(line) + "%0A").collect();
-    let lines = lines.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
-    format!("-----BEGIN%20CERTIFICATE-----%0A{lines}-----END%20CERTIFICATE-----%0A")
+    let lines: String = der.chunks(BYTES_PER_LINE).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    api::percent_encode(&format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
 }

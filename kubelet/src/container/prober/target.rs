@@ -54,11 +54,8 @@ impl<'a> Reference<'a> {
 }
 
 fn escaped(target: &str) -> String {
-    let escape = |byte: u8| {
-        let is_plain = byte.is_ascii_graphic() && !b"\"<>`".contains(&byte);
-        if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    };
-    target.bytes().map(escape).collect()
+    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    percent_encoding::utf8_percent_encode(target, ESCAPED).to_string()
 }
 
 #[cfg(test)]

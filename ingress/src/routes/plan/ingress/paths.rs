@@ -27,12 +27,6 @@ pub(super) fn required_start(expression: &str) -> &str {
 
 /// Escapes the characters that a request's normalised path has only in escaped form.
 pub(super) fn escaped(path: &str) -> String {
-    let mut text = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        match byte.is_ascii_graphic() {
-            true => text.push(byte.into()),
-            false => text += &format!("%{byte:02X}"),
-        }
-    }
-    text
+    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ');
+    percent_encoding::utf8_percent_encode(path, ESCAPED).to_string()
 }

@@ -154,21 +154,13 @@ fn parse_host(authority: &str) -> Result<&str, String> {
 
 /// Decodes percent escapes. The error is the malformed part.
 fn unescape(text: &str) -> Result<String, String> {
-    let (mut plain, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some((&first, after)) = rest.split_first() {
-        if first != b'%' {
-            plain.push(first);
-            rest = after;
-            continue;
-        }
-        let shown = || String::from_utf8_lossy(&rest[..rest.len().min(3)]).into_owned();
-        let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok()).ok_or_else(shown)?;
-        plain.push(u8::from_str_radix(digits, 16).map_err(|_| shown())?);
-        rest = &after[2..];
+    if let Some(rest) = crate::malformed_escape(text) {
+        return Err(String::from_utf8_lossy(&rest.as_bytes()[..rest.len().min(3)]).into_owned());
     }
-    String::from_utf8(plain).map_err(|_| text.to_owned())
+    percent_encoding::percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| text.to_owned())
 }
 
 fn escape(path: &str) -> String {
-    crate::percent_encode(path, b"$&+,/:;=@!'()*")
+    const ESCAPED: &percent_encoding::AsciiSet = &crate::URL_COMPONENT.remove(b'$').remove(b'&').remove(b'+').remove(b',').remove(b'/').remove(b':').remove(b';').remove(b'=').remove(b'@').remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
+    percent_encoding::utf8_percent_encode(path, ESCAPED).to_string()
 }
