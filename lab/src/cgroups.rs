@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use process::mounts;
 
 /// Where every Linux distribution mounts the cgroup hierarchies.
 pub(crate) const ROOT: &str = "/sys/fs/cgroup";
@@ -30,23 +31,21 @@ pub(crate) struct Hierarchy {
 
 /// The hierarchies of this machine.
 pub(crate) fn hierarchies() -> Result<Vec<Hierarchy>> {
-    let found = parse_mounts(&fs::read_to_string("/proc/self/mountinfo")?);
+    let found = parse_mounts(&fs::read(mounts::MOUNT_INFO)?);
     ensure!(!found.is_empty(), "no cgroup hierarchy is mounted below {ROOT}");
     Ok(found)
 }
 
-fn parse_mounts(mountinfo: &str) -> Vec<Hierarchy> {
-    let parse = |line: &str| {
-        let (before, after) = line.split_once(" - ")?;
-        let mount = PathBuf::from(before.split(' ').nth(4)?);
-        let unified = match after.split(' ').next()? {
+fn parse_mounts(mountinfo: &[u8]) -> Vec<Hierarchy> {
+    let hierarchy = |mount: mounts::Mount<'_>| {
+        let unified = match mount.filesystem() {
             "cgroup" => false,
             "cgroup2" => true,
             _ => return None,
         };
-        mount.starts_with(ROOT).then_some(Hierarchy { mount, unified })
+        mount.point.starts_with(ROOT).then_some(Hierarchy { mount: mount.point, unified })
     };
-    mountinfo.lines().filter_map(parse).collect()
+    mounts::parse(mountinfo).filter_map(hierarchy).collect()
 }
 
 /// One cgroup, with the same path in each hierarchy.
@@ -198,8 +197,8 @@ mod tests {
                       34 32 0:30 / /sys/fs/cgroup/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n\
                       42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let found = [of("/sys/fs/cgroup/cpu,cpuacct", false), of("/sys/fs/cgroup/unified", true)];
-        assert_eq!(parse_mounts(hybrid), found);
+        assert_eq!(parse_mounts(hybrid.as_bytes()), found);
         let unified = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
-        assert_eq!(parse_mounts(unified), [of("/sys/fs/cgroup", true)]);
+        assert_eq!(parse_mounts(unified.as_bytes()), [of("/sys/fs/cgroup", true)]);
     }
 }

@@ -52,16 +52,6 @@ pub fn remove(path: &Path) -> Result<bool> {
     }
 }
 
-/// The mount points in the text of `/proc/self/mountinfo`.
-pub(crate) fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
-    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape_mount_point).collect()
-}
-
-/// Decodes a path of mountinfo or fstab.
-pub(crate) fn unescape_mount_point(text: &str) -> PathBuf {
-    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
-}
-
 /// Where an absolute path of the host below `root` is for this process.
 pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();

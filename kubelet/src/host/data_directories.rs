@@ -6,9 +6,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
+use process::mounts;
 use tracing::warn;
 
-use super::mounts;
 use super::selinux::Label;
 
 /// The directory of pods' volumes, and those that plugins mount, often with `type: Directory`, to put their sockets in.

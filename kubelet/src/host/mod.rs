@@ -6,7 +6,6 @@ pub(crate) mod data_directories;
 pub(crate) mod files;
 pub(crate) mod grpc;
 pub(crate) mod iptables;
-pub(crate) mod mounts;
 pub(crate) mod oom;
 pub(crate) mod pidfd;
 pub(crate) mod selinux;

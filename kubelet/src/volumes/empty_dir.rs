@@ -181,7 +181,7 @@ mod tests {
         set_up(&empty, &EmptyDirVolumeSource { medium: Some("Memory".to_owned()), size_limit: None }, None)
             .unwrap();
         for path in [projected, empty] {
-            let noswap = crate::host::mounts::inspect(&path, |mount| mount.has_option("noswap")).unwrap();
+            let noswap = process::mounts::inspect(&path, |mount| mount.has_option("noswap")).unwrap();
             nix::mount::umount(&path).unwrap();
             assert_eq!(noswap, is_supported, "{}", path.display());
         }

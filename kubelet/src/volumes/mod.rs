@@ -303,7 +303,7 @@ impl VolumeManager {
     /// Whether the tmpfs of Secrets and tokens is mounted `noswap`.
     pub(crate) fn has_noswap(&self) -> bool {
         let directory = empty_dir::memory_directory(&self.root);
-        crate::host::mounts::inspect(&directory, |mount| mount.has_option("noswap")).unwrap_or_default()
+        process::mounts::inspect(&directory, |mount| mount.has_option("noswap")).unwrap_or_default()
     }
 
     /// When the first of the pod's tokens must be renewed.

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use process::mounts::{self, MOUNT_INFO};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::host::mounts::{self, MOUNT_INFO};
 
 /// How long a caller waits for its turn and for a few system calls.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,12 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use process::mounts::{self, MOUNT_INFO};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::error::io_error;
 use crate::host::files::optional;
-use crate::host::mounts::{self, MOUNT_INFO};
 
 /// Unmounts everything at and below `path`, then removes it. What was mounted keeps its data.
 pub(super) fn remove(path: &Path) -> io::Result<()> {

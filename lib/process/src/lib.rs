@@ -13,6 +13,7 @@ pub mod inotify;
 pub mod jwt;
 pub mod kubeconfig;
 pub mod logging;
+pub mod mounts;
 pub mod series;
 pub mod server;
 pub mod terminal;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use process::mounts;
+
 use crate::files::{self, below};
 
 const IN_MEMORY: [&str; 7] = ["tmpfs", "ramfs", "rootfs", "devtmpfs", "hugetlbfs", "proc", "sysfs"];
@@ -57,12 +59,10 @@ impl MountTable {
     /// Reads the table of the host below `root`. Looking into `path` first triggers its automounts.
     pub(super) fn read(root: &Path, path: &Path) -> Self {
         _ = fs::read_dir(below(root, path));
-        let text = |path: &str| {
-            String::from_utf8_lossy(&fs::read(below(root, path)).unwrap_or_default()).into_owned()
-        };
+        let read = |path: &str| fs::read(below(root, path)).unwrap_or_default();
 
-        let mut configured =
-            Vec::from_iter(text("/etc/fstab").lines().filter_map(ConfiguredMount::from_fstab));
+        let fstab = read("/etc/fstab");
+        let mut configured = Vec::from_iter(fstab.split(|byte| *byte == b'\n').filter_map(ConfiguredMount::from_fstab));
         let units = files::entries(&below(root, "/etc/systemd/system"));
         configured
             .extend(units.iter().filter_map(|(name, unit)| ConfiguredMount::from_unit(name, unit, &units)));
@@ -73,7 +73,7 @@ impl MountTable {
             }
         }
 
-        Self { active: text("/proc/self/mountinfo").lines().filter_map(Mount::parse).collect(), configured }
+        Self { active: Mount::parse_all(&read(mounts::MOUNT_INFO)), configured }
     }
 
     /// The mount that holds a resolved path.
@@ -96,18 +96,15 @@ impl MountTable {
 }
 
 impl Mount {
-    /// `None` for an automounter's placeholder, which holds no files.
-    fn parse(line: &str) -> Option<Self> {
-        let (mount, superblock) = line.split_once(" - ")?;
-        let [_, _, _, _, point, options, ..] = Vec::from_iter(mount.split(' '))[..] else { return None };
-        let [filesystem, source, shared, ..] = Vec::from_iter(superblock.split(' '))[..] else { return None };
-
-        (filesystem != "autofs").then(|| Self {
-            point: files::unescape_mount_point(point),
-            filesystem: filesystem.to_owned(),
-            source: source.to_owned(),
-            is_read_only: has_option(options, "ro") || has_option(shared, "ro"),
-        })
+    /// Leaves out an automounter's placeholders, which hold no files.
+    fn parse_all(info: &[u8]) -> Vec<Self> {
+        let real = mounts::parse(info).filter(|mount| mount.filesystem() != "autofs");
+        Vec::from_iter(real.map(|mount| Self {
+            filesystem: mount.filesystem().to_owned(),
+            source: mount.source().display().to_string(),
+            is_read_only: mount.has_option("ro"),
+            point: mount.point,
+        }))
     }
 
     pub(super) fn is_remote(&self) -> bool {
@@ -121,11 +118,11 @@ impl Mount {
 }
 
 impl ConfiguredMount {
-    fn from_fstab(line: &str) -> Option<Self> {
-        let mut fields = line.split_whitespace();
-        fields.next().filter(|source| !source.starts_with('#'))?;
-        let point = files::unescape_mount_point(fields.next().filter(|point| point.starts_with('/'))?);
-        let options = fields.nth(1).unwrap_or_default();
+    fn from_fstab(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
+        fields.next().filter(|source| !source.starts_with(b"#"))?;
+        let point = mounts::unescaped(fields.next().filter(|point| point.starts_with(b"/"))?);
+        let options = &String::from_utf8_lossy(fields.nth(1).unwrap_or_default());
 
         Some(Self {
             command: command!("mount {}", point.display()),
@@ -169,6 +166,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_latin_1_mount_point_is_matched_with_its_line_of_fstab() {
+        let root = tempfile::tempdir().unwrap();
+        let root = &root.path().canonicalize().unwrap();
+        files::write_public(&below(root, mounts::MOUNT_INFO), b"36 35 8:1 / /caf\xe9 rw - ext4 /dev/sdb rw\n").unwrap();
+        files::write_public(&below(root, "/etc/fstab"), b"/dev/sdb /caf\xe9 ext4 defaults\n").unwrap();
+        let path = mounts::unescaped(b"/caf\xe9/data");
+
+        let table = MountTable::read(root, &path);
+
+        assert!(table.returns_at_boot(table.holder(&path).unwrap()));
+    }
+
+    #[test]
     fn a_local_fuse_disk_is_not_remote() {
         for (filesystem, is_remote) in [
             ("fuse.mergerfs", false),
@@ -177,8 +187,8 @@ mod tests {
             ("fuse.sshfs", true),
             ("cifs", true),
         ] {
-            let mount = Mount::parse(&format!("36 35 0:9 / /mnt rw - {filesystem} source rw")).unwrap();
-            assert_eq!(mount.is_remote(), is_remote, "{filesystem}");
+            let table = Mount::parse_all(format!("36 35 0:9 / /mnt rw - {filesystem} source rw").as_bytes());
+            assert_eq!(table[0].is_remote(), is_remote, "{filesystem}");
         }
     }
 }

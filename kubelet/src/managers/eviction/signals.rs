@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use process::mounts;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::tracker::Level;
-use crate::host::mounts;
 use crate::node::{machine, usage};
 use crate::pods::Shared;
 use crate::settings::thresholds::Signal;

@@ -198,9 +198,9 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         // The kubelet leaves its mounts to the next one.
-        let table = std::fs::read(crate::host::mounts::MOUNT_INFO).unwrap();
+        let table = std::fs::read(process::mounts::MOUNT_INFO).unwrap();
         for mount in
-            crate::host::mounts::parse(&table).filter(|one| one.point.starts_with(self.directory.path()))
+            process::mounts::parse(&table).filter(|one| one.point.starts_with(self.directory.path()))
         {
             let _ = nix::mount::umount(&mount.point);
         }

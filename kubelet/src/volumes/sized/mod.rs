@@ -25,6 +25,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use process::mounts;
 use defaults::path::{GROWING_PREFIX, IMAGE_SUFFIX, IMPORTED_PREFIX, LOCK_PREFIX, NEW_PREFIX};
 use process::error_chain;
 use tracing::warn;
@@ -33,7 +34,6 @@ use super::unmount;
 use super::users::VolumeUsers;
 use crate::error::io_error;
 use crate::host::files::{entries, ignoring, optional};
-use crate::host::mounts;
 use crate::host::selinux::Label;
 
 pub(super) use ext4::can_resize_online;

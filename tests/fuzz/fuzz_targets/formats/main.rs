@@ -18,13 +18,11 @@ mod containerd;
 mod dockerfile;
 #[path = "../../../../cli/src/manifests/env_file.rs"]
 mod env_file;
-#[path = "../../../../kubelet/src/host/files.rs"]
-mod files;
 #[path = "../../../../ingress/src/table/htpasswd.rs"]
 mod htpasswd;
 #[path = "../../../../lib/process/src/jwt/mod.rs"]
 mod jwt;
-#[path = "../../../../kubelet/src/host/mounts.rs"]
+#[path = "../../../../lib/process/src/mounts.rs"]
 mod mounts;
 #[path = "../../../../ingress/src/table/path.rs"]
 mod path;

@@ -26,8 +26,7 @@ impl Driver {
 }
 
 fn is_mounted(path: &str) -> io::Result<bool> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    Ok(mounts.lines().any(|line| line.split(' ').nth(4) == Some(path)))
+    Ok(process::mounts::points(process::mounts::MOUNT_INFO)?.contains(&path.into()))
 }
 
 fn bind(source: &Path, target: &str) -> io::Result<()> {

@@ -17,7 +17,6 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use self::pods::{OwnPods, Scope};
 use super::setup;
 use crate::config::Component;
-use crate::files::mount_points;
 use crate::machine::{self, ETC, STORE_DATA};
 use crate::node::host::Host;
 use crate::node::release;
@@ -402,7 +401,7 @@ fn is_sized_volume(mount: &Path) -> bool {
 }
 
 pub(super) fn mounts() -> Result<Vec<PathBuf>> {
-    Ok(mount_points(&files::read(Path::new("/proc/self/mountinfo"))?))
+    Ok(process::mounts::points(process::mounts::MOUNT_INFO)?)
 }
 
 #[cfg(test)]

@@ -192,7 +192,7 @@ fn changes(host: &Host, proposal: &Proposal) -> Findings {
     if host.settings.data_dir != *wanted && !host.path(DataMove::PATH).exists() {
         let target = Directory::data(&host.root, wanted.as_deref().unwrap_or(Path::new(DEFAULT)));
         let mounts =
-            files::mount_points(&files::read(&host.path("/proc/self/mountinfo")).unwrap_or_default());
+            process::mounts::points(host.path(process::mounts::MOUNT_INFO)).unwrap_or_default();
         match DataMove::plan(host, wanted.clone(), &mounts) {
             Ok(plan) => {
                 findings.warnings = target.examine().warnings;
@@ -459,7 +459,7 @@ mod tests {
 
     fn host(root: &Path) -> Host {
         let host = Host::example(root);
-        for point in files::mount_points(MOUNTS).into_iter().chain(["/srv".into(), "/mnt/absent".into()]) {
+        for point in process::mounts::parse(MOUNTS.as_bytes()).map(|mount| mount.point).chain(["/srv".into(), "/mnt/absent".into()]) {
             fs::create_dir_all(host.path(point)).unwrap();
         }
         for (path, text) in [

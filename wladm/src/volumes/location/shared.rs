@@ -12,7 +12,6 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use super::record::entries;
 use super::{Finding, Impact, RESPONSE_TIMEOUT, Survey, is_volume_name};
 use crate::backups::blocking::detached;
-use crate::files;
 use crate::health::Failure;
 use crate::volumes::model::Volume;
 
@@ -20,7 +19,7 @@ pub(crate) async fn findings(client: &Client, survey: &Survey) -> Result<Vec<Fin
     let classes = client.api::<StorageClass>().list("", &ListOptions::default()).await?;
     let built_in = classes.into_iter().filter(|class| class.provisioner == PROVISIONER);
     let paths = BTreeSet::from_iter(built_in.filter_map(|class| class.parameters?.remove("sharedPath")));
-    let mounts = files::mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
+    let mounts = process::mounts::points(process::mounts::MOUNT_INFO)?;
 
     let mut found = Vec::new();
     for path in paths.into_iter().map(PathBuf::from).filter(|path| mounts.contains(path)) {

@@ -184,7 +184,7 @@ impl<'a> NodeDisk<'a> {
         );
         self.ensure_type(Place::Live)?;
         let real = path.with_file_name("").canonicalize()?.join(path.file_name().unwrap_or_default());
-        for mount in files::mount_points(&files::read(Path::new("/proc/self/mountinfo"))?) {
+        for mount in process::mounts::points(process::mounts::MOUNT_INFO)? {
             let is_own = self.is_sized && mount == real;
             ensure!(
                 is_own || !mount.starts_with(&real),
