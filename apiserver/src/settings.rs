@@ -410,7 +410,7 @@ pub(crate) struct AuditArgs {
 
 /// Reads a text file that a flag names.
 pub(crate) fn read_file(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    input::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Reads a YAML or JSON configuration file.

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-pub(crate) use input::decode;
 
 static IS_STDIN_CONSUMED: AtomicBool = AtomicBool::new(false);
 
@@ -18,6 +17,11 @@ pub(crate) fn is_stdin_consumed() -> bool {
 pub(crate) fn read(path: &Path) -> Result<String> {
     let source = if path == Path::new("-") { "STDIN".into() } else { path.to_string_lossy() };
     decode(&bytes(path)?, &source)
+}
+
+/// Decodes a file's content. An error names `source` and the line.
+pub(crate) fn decode(bytes: &[u8], source: &str) -> Result<String> {
+    input::decode(bytes).map_err(|error| anyhow::anyhow!("error reading {source}: {error}"))
 }
 
 /// Reads a file as it is; `-` is standard input.

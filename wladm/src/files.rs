@@ -9,9 +9,9 @@ use anyhow::{Context, Result};
 use process::AtomicFile;
 use serde::Serialize;
 
-/// Reads a text file; the error names it.
+/// Reads a text file, in any encoding that [`input::decode`] knows; the error names it.
 pub fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    input::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// As [`read`], but a missing file is `None`.

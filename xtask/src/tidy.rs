@@ -27,24 +27,17 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-telemetry", &[]),
     ("windlass-deps", &[]),
     ("windlass-defaults", &[]),
-    ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
+    ("windlass-client", &["windlass-api", "windlass-input", "windlass-process", "windlass-proto"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),
     (
         "windlass-apiserver",
-        &[
-            "windlass-allocator",
-            "windlass-annotations",
-            "windlass-api",
-            "windlass-proto",
-            "windlass-process",
-            "windlass-telemetry",
-        ],
+        &["windlass-allocator", "windlass-annotations", "windlass-api", "windlass-input", "windlass-process", "windlass-proto", "windlass-telemetry"],
     ),
     ("windlass-kubelet-config", &["windlass-api", "windlass-process"]),
-    ("windlass-cloud", &["windlass-api", "windlass-proto", "windlass-process"]),
+    ("windlass-cloud", &["windlass-api", "windlass-input", "windlass-process", "windlass-proto"]),
     (
         "windlass-scheduler",
-        &["windlass-allocator", "windlass-api", "windlass-client", "windlass-cloud", "windlass-process"],
+        &["windlass-allocator", "windlass-api", "windlass-client", "windlass-cloud", "windlass-input", "windlass-process"],
     ),
     (
         "windlass-controller-manager",
@@ -58,30 +51,17 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "windlass-process",
         ],
     ),
-    ("windlass-acme", &["windlass-client", "windlass-process"]),
+    ("windlass-acme", &["windlass-client", "windlass-input", "windlass-process"]),
     ("windlass-federation", &["windlass-api", "windlass-client", "windlass-process"]),
     (
         "windlass-ingress",
-        &[
-            "windlass-allocator",
-            "windlass-annotations",
-            "windlass-api",
-            "windlass-client",
-            "windlass-process",
-        ],
+        &["windlass-allocator", "windlass-annotations", "windlass-api", "windlass-client", "windlass-input", "windlass-process"],
     ),
     (
         "windlass-kubelet",
-        &[
-            "windlass-api",
-            "windlass-client",
-            "windlass-kubelet-config",
-            "windlass-process",
-            "windlass-proto",
-            "windlass-telemetry",
-        ],
+        &["windlass-api", "windlass-client", "windlass-input", "windlass-kubelet-config", "windlass-process", "windlass-proto", "windlass-telemetry"],
     ),
-    ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-netlink", "windlass-process"]),
+    ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-input", "windlass-netlink", "windlass-process"]),
     (
         "windlass-simulation",
         &[
@@ -110,7 +90,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "windlass-lab",
-        &["windlass-api", "windlass-client", "windlass-cloud", "windlass-deploy", "windlass-process"],
+        &["windlass-api", "windlass-client", "windlass-cloud", "windlass-deploy", "windlass-input", "windlass-process"],
     ),
     ("wladm", &["windlass-deploy", "windlass-lab", "windlass-process"]),
     ("xtask", &["windlass-release"]),

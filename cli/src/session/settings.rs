@@ -99,7 +99,7 @@ impl Settings {
     pub(super) fn authorization(&self) -> Result<Option<String>> {
         let field = |name: &str| self.resolved.user[name].as_str();
         if let Some(path) = field("tokenFile") {
-            match std::fs::read_to_string(path) {
+            match input::read(path) {
                 Ok(token) => return Ok(Some(format!("Bearer {}", token.trim()))),
                 Err(error) if field("token").is_none() => bail!("cannot read the token in {path}: {error}"),
                 Err(_) => {}

@@ -54,7 +54,7 @@ impl Htpasswd {
     pub(crate) fn parse(text: &str) -> Self {
         let mut users = HashMap::new();
         let mut first_unusable = None;
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
+        let lines = text.lines().map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             let mut fields = line.split(':');
             let name = fields.next().unwrap_or_default();
@@ -180,7 +180,7 @@ mod tests {
             "{SHA}Dl9y6DP3lQGeppW8gkctN4tuDQ0=",
             "$1$Ln/9IwIX$A1pBWyLudZAaVleT0xA2r/",
         ] {
-            let users = Htpasswd::parse(&format!("\u{feff}# users\r\n\r\nuser:{hash}:comment\r\n"));
+            let users = Htpasswd::parse(&format!("# users\r\n\r\nuser:{hash}:comment\r\n"));
             for _ in 0..2 {
                 assert!(users.verify(&turn, b"user", PASSWORD).await, "{hash}");
                 assert!(

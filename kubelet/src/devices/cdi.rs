@@ -150,7 +150,7 @@ fn resolve(directories: &[PathBuf], names: &BTreeSet<String>) -> Result<Edits, C
 }
 
 fn read(file: &Path) -> Result<Specification> {
-    api::yaml::from_str(&std::fs::read_to_string(file)?).map_err(|error| OperationError::Other(error.into()))
+    api::yaml::from_str(&input::read(file)?).map_err(|error| OperationError::Other(error.into()))
 }
 
 /// Adds CDI edits to `to`. The error names an edit that CRI cannot express.

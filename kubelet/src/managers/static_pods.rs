@@ -174,12 +174,13 @@ fn files(directory: &Path) -> std::io::Result<Files> {
 }
 
 /// The pod of a manifest, with defaults filled in as the API server would.
-fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
+fn parse(bytes: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
+    let text = input::decode(bytes).map_err(|error| error.to_string())?;
     let resource = api::resource::find("", "v1", "pods").expect("pods are built in");
-    let decoded = api::decode::yaml(text, &resource.schema, api::decode::FieldValidation::Strict);
+    let decoded = api::decode::yaml(text.as_bytes(), &resource.schema, api::decode::FieldValidation::Strict);
     // Errors become Events, and a static pod cannot keep its passwords in a Secret.
     let unquoted = |error: api::decode::DecodeError| match api::yaml::from_str::<serde_json::Value>(
-        &String::from_utf8_lossy(text),
+        &text,
     ) {
         Ok(document) => api::yaml::confidential::without_bare_keys(error.to_string(), &document),
         Err(syntax) => syntax.to_string(),
@@ -188,7 +189,7 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     let hash = Sha256::new()
         .chain_update(node)
         .chain_update(path.to_string_lossy().as_bytes())
-        .chain_update(text)
+        .chain_update(bytes)
         .finalize();
     let uid: String = hash[..16].iter().map(|byte| format!("{byte:02x}")).collect();
     let name = format!("{}-{node}", object["metadata"]["name"].as_str().unwrap_or_default());

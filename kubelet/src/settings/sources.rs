@@ -45,8 +45,7 @@ fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn read_file(path: &Path) -> Result<Value, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| "it is not UTF-8; save it in that encoding")?;
+    let text = input::read(path).map_err(|error| error.to_string())?;
     let path = std::path::absolute(path).map_err(|error| error.to_string())?;
-    config_file::parse(text.trim_start_matches('\u{feff}'), path.parent().unwrap_or(&path))
+    config_file::parse(&text, path.parent().unwrap_or(&path))
 }

@@ -28,7 +28,7 @@ pub struct BuildArgs {
 /// Builds the image and writes its archive.
 pub(crate) fn build(args: &BuildArgs) -> Result<()> {
     let path = args.directory.join("Dockerfile");
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = input::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let parsed = dockerfile::parse(&text)?;
     let mut tree = Tree::default();
     match parsed.base.split(':').next() {

@@ -54,7 +54,7 @@ impl Credentials {
     /// The current bearer token.
     pub(crate) fn bearer(&self) -> Result<Option<String>, Error> {
         if let Some(path) = &self.token_file {
-            let text = std::fs::read_to_string(path).map_err(|error| {
+            let text = input::read(path).map_err(|error| {
                 Error::Config(format!("cannot read the token in {}: {error}", path.display()))
             })?;
             return Ok(Some(text.trim().to_owned()));

@@ -57,7 +57,8 @@ impl Config {
     /// Reads the file and those that it names; relative paths start at its directory.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let read = |path: PathBuf| std::fs::read(&path).map_err(|source| ConfigError::Read { path, source });
-        let file: File = serde_yaml::from_slice(&read(path.to_owned())?)?;
+        let text = input::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let file: File = serde_yaml::from_str(&text)?;
         let invalid = ConfigError::Invalid;
         let names = [&file.cert, &file.key, &file.cacert];
         let is_plaintext = names.iter().all(|name| name.is_empty());

@@ -1,31 +1,32 @@
-//! Files as editors and shells save them, for wlctl and wladm: their encodings, and the usual causes of YAML errors.
+//! Turns the files that people write into text, and names the usual causes of their YAML errors.
 
-use anyhow::{Result, bail, ensure};
+use std::io;
+use std::path::Path;
 
-/// Decodes UTF-8 with or without a byte order mark, or UTF-16 with one. Nothing is replaced: other
-/// encodings are an error that names the line.
-pub fn decode(bytes: &[u8], source: &str) -> Result<String> {
-    let (text, is_whole) = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => {
-            let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-            (valid.trim_start_matches('\u{feff}').to_owned(), valid.len() == bytes.len())
-        }
-    };
-    let line = |end: usize| 1 + text[..end].matches('\n').count();
-    if let Some(at) = text.find('\0') {
-        bail!(
-            "error reading {source}: line {}: a NUL byte; if this is UTF-16 or UTF-32, save it as UTF-8",
-            line(at)
-        );
+use encoding_rs::{DecoderResult, UTF_8};
+
+/// Reads a file, and [`decode`]s it. As with [`std::fs::read_to_string`], the caller adds the path to an error.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    decode(&std::fs::read(path)?)
+}
+
+/// Decodes UTF-8 with or without a byte order mark, or UTF-16 with one. Malformed text is an error that names the line.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let mut decoder = UTF_8.new_decoder();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(capacity.ok_or(io::ErrorKind::FileTooLarge)?);
+
+    if decoder.decode_to_string_without_replacement(bytes, &mut text, true).0 == DecoderResult::InputEmpty {
+        return Ok(text);
     }
-    ensure!(
-        is_whole,
-        "error reading {source}: line {}: invalid encoding; save it as UTF-8",
-        line(text.len())
-    );
-    Ok(text)
+    let line = 1 + text.matches('\n').count();
+    Err(io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: invalid encoding; save it as UTF-8")))
+}
+
+/// As [`decode`], but malformed text becomes U+FFFD. For a file whose lines count one by one, and which is still used
+/// if one of them is damaged.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
 }
 
 /// A likely cause that the parser's `message` about `part` does not name, to append to it; empty if none is known.
@@ -45,14 +46,6 @@ pub fn yaml_hint(part: &str, message: &str) -> &'static str {
     }
 }
 
-/// Decodes UTF-16 up to the first error. Also returns whether all of it was valid.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-    let is_whole = text.encode_utf16().count() * 2 == bytes.len();
-    (text, is_whole)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,20 +57,15 @@ mod tests {
         let little: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<_> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
-            assert_eq!(decode(bytes, "f").unwrap(), text);
+            assert_eq!(decode(bytes).unwrap(), text);
+            assert_eq!(decode_lossy(bytes), text);
         }
     }
 
     #[test]
     fn other_encodings_are_named_by_line() {
-        for (bytes, start) in [
-            (&b"a: 1\nb: caf\xe9\n"[..], "error reading f: line 2: invalid encoding"),
-            (b"a\0:\0", "error reading f: line 1: a NUL byte"),
-            (b"\xff\xfea\0\n\0b", "error reading f: line 2: invalid encoding"),
-            (b"\xff\xfe\0\0a\0\0\0", "error reading f: line 1: a NUL byte"),
-        ] {
-            let error = decode(bytes, "f").unwrap_err().to_string();
-            assert!(error.starts_with(start), "{error}");
+        for bytes in [&b"a: 1\nb: caf\xe9\n"[..], b"a: \xef\xbf\xbd\n\xff", b"\xff\xfea\0\n\0b"] {
+            assert_eq!(decode(bytes).unwrap_err().to_string(), "line 2: invalid encoding; save it as UTF-8");
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn apply(
 ) -> Result<Vec<String>, ConfigError> {
     let mut read = || -> Result<_, Box<dyn std::error::Error + Send + Sync>> {
         let mut file = ConfigFile { settings: BTreeMap::new(), warnings: Vec::new(), is_given };
-        file.parse(&std::fs::read(path)?)?;
+        file.parse(&input::read(path)?)?;
         file.set_flags(flags)?;
         file.set_features(&mut flags.host.features);
         file.warnings.extend(unsupported::defaults(&file.settings, flags));
@@ -52,10 +52,9 @@ struct ConfigFile<'a> {
 }
 
 impl ConfigFile<'_> {
-    fn parse(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let (first, duplicates) = api::yaml::read(bytes).map_err(|error| error.to_string())?;
+    fn parse(&mut self, text: &str) -> Result<(), String> {
+        let (first, duplicates) = api::yaml::read(text.as_bytes()).map_err(|error| error.to_string())?;
         self.warnings.extend(duplicates);
-        let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8 text")?;
         // kubeadm's own configuration has this kind as one document among several.
         let documents = api::yaml::documents(text).map_err(|error| error.to_string())?;
         let (matching, others): (Vec<_>, Vec<_>) =

@@ -30,7 +30,7 @@ impl Identities {
                 "--identity takes the path of a file, not the key itself"
             );
             let text = read_text(path)?;
-            let text = Vec::from_iter(text.trim_start_matches('\u{feff}').lines().map(str::trim)).join("\n");
+            let text = Vec::from_iter(text.lines().map(str::trim)).join("\n");
             let invalid = || format!("{} is not a private key file of `age-keygen`", path.display());
             let found =
                 IdentityFile::from_buffer(text.as_bytes()).with_context(invalid)?.into_identities()?;

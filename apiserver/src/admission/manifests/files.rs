@@ -25,7 +25,7 @@ pub(super) fn read(directory: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
         size += metadata.len();
         ensure!(metadata.is_file(), "{} is not a regular file", path.display());
         ensure!(size <= MAX_BYTES, "the manifests in {} exceed {MAX_BYTES} bytes", directory.display());
-        let text = fs::read_to_string(&path).with_context(|| unreadable(&path))?;
+        let text = input::read(&path).with_context(|| unreadable(&path))?;
         files.push((path, text));
     }
     Ok(files)

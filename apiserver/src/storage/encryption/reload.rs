@@ -30,7 +30,7 @@ pub(crate) struct DynamicEncryption {
 impl DynamicEncryption {
     /// Reads an `EncryptionConfiguration`.
     pub(crate) fn load(path: &Path, reloads: bool) -> Result<Self, EncryptionError> {
-        let text = std::fs::read_to_string(path)?;
+        let text = input::read(path)?;
         let source = reloads.then(|| (path.to_owned(), hash(&text)));
         Ok(Self { current: ArcSwap::from_pointee(config::parse(&text)?), source })
     }
@@ -91,7 +91,7 @@ impl DynamicEncryption {
 
     /// Puts the file in force if its hash is not `loaded`, and its KMS plugins respond.
     async fn reload(&self, path: &Path, loaded: &mut String) -> Result<(), EncryptionError> {
-        let text = std::fs::read_to_string(path)?;
+        let text = input::read(path)?;
         if hash(&text) == *loaded {
             return Ok(());
         }

@@ -54,5 +54,5 @@ async fn credentials(client: &Client, zone: &Zone) -> Result<BTreeMap<String, St
 
     // A Secret made with --from-file has the file's final newline.
     let entries = secret.data.into_iter().flatten();
-    Ok(entries.map(|(name, value)| (name, String::from_utf8_lossy(&value.0).trim().to_owned())).collect())
+    Ok(entries.map(|(name, value)| (name, input::decode_lossy(&value.0).trim().to_owned())).collect())
 }

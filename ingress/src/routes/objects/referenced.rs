@@ -136,7 +136,7 @@ impl Content {
         let parse = || {
             let text =
                 if is_map { self.data.iter().flat_map(line).collect() } else { self.get("auth")?.to_vec() };
-            Ok(Arc::new(Htpasswd::parse(&String::from_utf8_lossy(&text))))
+            Ok(Arc::new(Htpasswd::parse(&input::decode_lossy(&text))))
         };
         self.users[usize::from(is_map)].get_or_init(parse).clone()
     }

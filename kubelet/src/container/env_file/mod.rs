@@ -55,9 +55,9 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     if !metadata.is_file() || metadata.len() > MAX_BYTES {
         return Err(io::Error::other(format!("not a regular file of at most {MAX_BYTES} bytes")));
     }
-    let mut text = String::new();
-    File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(MAX_BYTES).read_to_string(&mut text)?;
-    Ok(text.replace("\r\n", "\n"))
+    let mut bytes = Vec::new();
+    File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok(input::decode(&bytes)?.replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Kubeconfig {
         }
         let invalid =
             |error: &dyn std::fmt::Display| Error::Config(format!("cannot use {}: {error}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
+        let text = input::read(path).map_err(|error| invalid(&error))?;
         let mut config: Self = api::yaml::from_str(&text).map_err(|error| invalid(&error))?;
         config.directory = path.parent().unwrap_or(Path::new("")).to_owned();
         config.unsupported = unsupported::find(&api::yaml::from_str(&text).map_err(|error| invalid(&error))?);

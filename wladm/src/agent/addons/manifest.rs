@@ -118,7 +118,6 @@ fn is_of_chart(listing: &Listing, name: &str) -> bool {
 
 /// Parses a file in `directory`.
 fn parse(text: &str, directory: &Path) -> Result<Vec<Manifest>> {
-    let text = text.trim_start_matches('\u{feff}');
     // What a failed download or a power cut leaves.
     ensure!(!text.trim().is_empty(), "the file is empty; to prune its objects, remove it");
     ensure!(!text.contains('\0'), "the file has NUL bytes: it is damaged, or not UTF-8");

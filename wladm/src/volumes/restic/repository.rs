@@ -106,9 +106,8 @@ impl Secrets {
         let data = timeout(API_TIMEOUT, record::read_secret(client, SECRET)).await;
         let data = data.with_context(origin)?.with_context(origin)?;
 
-        // restic trims a password file in the same way.
-        let password = data.get(PASSWORD).and_then(|value| str::from_utf8(&value.0).ok());
-        let password = password.unwrap_or_default().trim_start_matches('\u{feff}').trim().to_owned();
+        let password = data.get(PASSWORD).map_or(&[][..], |value| &value.0);
+        let password = decode_password(password).with_context(origin)?;
         ensure!(!password.is_empty(), "{}: create it with the key {PASSWORD}", origin());
 
         let s3 = match (location, credentials) {
@@ -120,6 +119,11 @@ impl Secrets {
         };
         Ok(Self { password, s3 })
     }
+}
+
+/// Reads the content of a password file as restic does: it honours a byte order mark, and trims white space.
+fn decode_password(bytes: &[u8]) -> Result<String> {
+    Ok(input::decode(bytes)?.trim().to_owned())
 }
 
 impl Repository {
@@ -468,4 +472,17 @@ fn transfer_timeout(bytes: u64) -> Duration {
 /// An empty ID would match every snapshot.
 fn is_id(text: &str) -> bool {
     text.len() >= SHORT_ID_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_means_what_it_does_to_restic() {
+        for bytes in [&b" a b\n"[..], b"\xef\xbb\xbfa b\r\n", b"\xff\xfea\0 \0b\0\r\0\n\0", b"\xfe\xff\0a\0 \0b"] {
+            assert_eq!(decode_password(bytes).unwrap(), "a b");
+        }
+        assert!(decode_password(b"caf\xe9").is_err());
+    }
 }

@@ -56,13 +56,14 @@ impl ApplyArgs {
 
 /// The objects of a file, with the items of a list in its place.
 pub(super) fn read(path: &Path) -> Result<Vec<Value>> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let read = match path.to_str() {
-        Some("-") => std::io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text),
-        _ => std::fs::File::open(path).and_then(|file| file.take(MAX_INPUT_BYTES).read_to_string(&mut text)),
+        Some("-") => std::io::stdin().take(MAX_INPUT_BYTES).read_to_end(&mut bytes),
+        _ => std::fs::File::open(path).and_then(|file| file.take(MAX_INPUT_BYTES).read_to_end(&mut bytes)),
     };
     let length = read.with_context(|| format!("cannot read {}", path.display()))?;
     ensure!((length as u64) < MAX_INPUT_BYTES, "the input is larger than {} MiB", MAX_INPUT_BYTES >> 20);
+    let text = input::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))?;
 
     let mut objects = Vec::new();
     for document in api::yaml::confidential::documents(&text)? {
