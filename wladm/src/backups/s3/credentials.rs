@@ -1,7 +1,10 @@
 //! S3 credentials, from a Secret or the environment. No instance metadata service or profile file is consulted.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, ensure};
 use client::Client;
+use k8s_openapi::ByteString;
 use rusty_s3::Credentials;
 
 use crate::cluster::{NAMESPACE, record};
@@ -15,14 +18,43 @@ const TOKEN: &str = "AWS_SESSION_TOKEN";
 pub(crate) async fn from_secret(client: &Client) -> Result<Credentials> {
     let origin = || format!("cannot get S3 credentials from the Secret {NAMESPACE}/{SECRET}");
     let data = record::read_secret(client, SECRET).await.with_context(origin)?;
-    let found =
-        parse(|name| Some(String::from_utf8_lossy(&data.get(name)?.0).into_owned())).with_context(origin)?;
+    let found = from_data(&data).with_context(origin)?;
     found.with_context(|| format!("{}: create it with the keys {KEY_ID} and {SECRET_KEY}", origin()))
 }
 
 /// The credentials in the environment, if it has any.
 pub(crate) fn from_environment() -> Result<Option<Credentials>> {
     parse(|name| std::env::var(name).ok())
+}
+
+fn from_data(data: &BTreeMap<String, ByteString>) -> Result<Option<Credentials>> {
+    let mut values = BTreeMap::new();
+    for name in [KEY_ID, SECRET_KEY, TOKEN] {
+        let Some(value) = data.get(name) else { continue };
+        let text = input::decode(&value.0).context(name)?;
+        values.insert(name, unquote(text.trim()).unwrap_or(text));
+    }
+    parse(|name| values.get(name).cloned())
+}
+
+/// What the shell makes of a value in quotes; `None` for any other value. One file is given both to the shell and to
+/// `--from-env-file`, which keeps the quotes.
+fn unquote(value: &str) -> Option<String> {
+    let mut characters = value.chars().peekable();
+    let quote = characters.next_if(|first| matches!(first, '"' | '\''))?;
+
+    let mut text = String::new();
+    loop {
+        match characters.next()? {
+            character if character == quote => break,
+            '\\' if quote == '"' => text.push(characters.next_if(|next| "$`\"\\".contains(*next)).unwrap_or('\\')),
+            character => text.push(character),
+        }
+    }
+
+    let rest = String::from_iter(characters);
+    let is_comment = rest.starts_with([' ', '\t']) && rest.trim_start().starts_with('#');
+    (rest.is_empty() || is_comment).then_some(text)
 }
 
 fn parse(entry: impl Fn(&str) -> Option<String>) -> Result<Option<Credentials>> {
@@ -34,4 +66,28 @@ fn parse(entry: impl Fn(&str) -> Option<String>) -> Result<Option<Credentials>> 
         Some(token) => Credentials::new_with_token(id, secret, token),
         None => Credentials::new(id, secret),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secrets_quoted_values_mean_what_they_do_in_the_shell() {
+        for (stored, expected) in [
+            ("a/b+c\n", "a/b+c"),
+            (r#""a/b+c""#, "a/b+c"),
+            (r"'a\$b'", r"a\$b"),
+            (r#""a\$b\"c\d" # staging"#, r#"a$b"c\d"#),
+            (r#""a"b"#, r#""a"b"#),
+            ("'a", "'a"),
+        ] {
+            let data = [(KEY_ID, "'id'"), (SECRET_KEY, stored), (TOKEN, "\"\"")];
+            let data = data.map(|(name, value)| (name.to_owned(), ByteString(value.into())));
+
+            let found = from_data(&data.into()).unwrap().unwrap();
+
+            assert_eq!((found.key(), found.secret(), found.token()), ("id", expected, None));
+        }
+    }
 }
