@@ -36,7 +36,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1)]
     rounds: usize,
     /// Timeout for one run of one binary.
-    #[arg(long, default_value = "5m", value_parser = process::flags::duration)]
+    #[arg(long, default_value = "5m", value_parser = process::flags::timeout)]
     pub(crate) timeout: Duration,
     /// Directory for the store's data and the logs. [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]

@@ -36,7 +36,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     members: u32,
     /// How long the load may take before it counts as failed.
-    #[arg(long, default_value = "5m", value_parser = process::flags::duration)]
+    #[arg(long, default_value = "5m", value_parser = process::flags::timeout)]
     timeout: Duration,
     /// Directory for the stores' data and the logs. [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]

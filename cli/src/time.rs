@@ -15,12 +15,9 @@ pub(crate) fn span(seconds: i64) -> String {
     api::duration::human(seconds.max(0))
 }
 
-/// Reads `90s`, `1m30s`, `2h`; plain numbers are seconds, as in some of kubectl's flags.
+/// Reads what kubectl does, such as `1m30s` and `1.5h30m`, and also days. Plain numbers are seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    let duration = api::duration::parse(text).and_then(|duration| duration.try_into().ok());
+    let duration = api::duration::parse_unsigned(text).or_else(|| process::flags::timeout(text).ok());
     duration.ok_or_else(|| format!("time: invalid duration {text:?}; write it as 90s, 1m30s or 2h"))
 }
 
@@ -50,6 +47,7 @@ mod tests {
         assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("30"), Ok(Duration::from_secs(30)));
+        assert_eq!(duration("1d12h"), Ok(Duration::from_hours(36)));
         assert!(duration("3x").is_err() && duration("3m2").is_err());
     }
 }

@@ -18,8 +18,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The flag of every command that waits for a cluster.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Timeout {
-    /// Seconds to wait for any one step.
-    #[arg(long, default_value_t = 180, value_name = "SECONDS")]
+    /// How long to wait for any one step: seconds, or a duration such as 5m.
+    #[arg(long, default_value_t = 180, value_name = "DURATION", value_parser = process::flags::timeout_seconds)]
     pub timeout: u64,
 }
 

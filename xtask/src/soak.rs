@@ -100,7 +100,8 @@ fn save_logs(lab: &Lab, directory: &Path) -> Result<()> {
 }
 
 pub(crate) fn seconds(text: &str) -> Result<u64> {
-    let duration: SignedDuration = text.parse().context("write it with units, as 1h30m")?;
+    let duration = text.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    let duration = duration.ok().context("write it with units, as 1h30m or 2d")?;
     let range = SignedDuration::from_mins(1)..=SignedDuration::from_hours(720);
     ensure!(range.contains(&duration), "it must be between 1m and 720h");
     Ok(duration.as_secs().unsigned_abs())
@@ -113,6 +114,7 @@ mod tests {
     #[test]
     fn a_duration_has_units_and_bounds() {
         assert_eq!(seconds("1h30m").unwrap(), 5400);
+        assert_eq!(seconds("2d").unwrap(), 172_800);
         for text in ["", "60", "59s", "-1h", "721h"] {
             assert!(seconds(text).is_err(), "{text}");
         }

@@ -51,7 +51,7 @@ pub(crate) fn requested_timeout(query: &Query) -> Result<Option<Duration>, Error
     if text.is_empty() || text.starts_with('-') {
         return Ok(None);
     }
-    let wanted = process::flags::duration(text).map_err(|_| {
+    let wanted = api::duration::parse_unsigned(text).ok_or_else(|| {
         Error::BadRequest(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))

@@ -103,7 +103,7 @@ pub(crate) fn list(kind: Kind, version: &str, items: Vec<Value>) -> Value {
 
 /// Gives the window the form that protobuf has for durations: a message with nanoseconds.
 pub(crate) fn for_protobuf(mut item: Value) -> Value {
-    let window = item["window"].as_str().and_then(|text| process::flags::duration(text).ok());
+    let window = item["window"].as_str().and_then(api::duration::parse_unsigned);
     item["window"] = json!({"duration": window.and_then(|window| i64::try_from(window.as_nanos()).ok())});
     item
 }

@@ -85,7 +85,7 @@ pub(crate) struct Flags {
     #[arg(long, conflicts_with = "no_faults")]
     pub(super) untimed: bool,
     /// How long any one wait may take before the run fails.
-    #[arg(long, default_value = "10m", value_parser = process::flags::duration)]
+    #[arg(long, default_value = "10m", value_parser = process::flags::timeout)]
     pub(super) timeout: Duration,
     /// Directory for the store's data and the logs. [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]

@@ -75,7 +75,7 @@ pub(crate) struct UpArgs {
     /// Start only the components that are built, and do not wait for the nodes.
     #[arg(long)]
     pub partial: bool,
-    /// Seconds to wait for the nodes to be ready.
-    #[arg(long, default_value_t = 180, value_name = "SECONDS")]
+    /// How long to wait for the nodes to be ready: seconds, or a duration such as 5m.
+    #[arg(long, default_value_t = 180, value_name = "DURATION", value_parser = process::flags::timeout_seconds)]
     pub timeout: u64,
 }

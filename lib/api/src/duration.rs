@@ -45,6 +45,11 @@ pub fn parse(text: &str) -> Option<SignedDuration> {
     Some(SignedDuration::from_nanos(nanoseconds))
 }
 
+/// As [`parse`], but a negative duration is `None` too.
+pub fn parse_unsigned(text: &str) -> Option<Duration> {
+    parse(text)?.try_into().ok()
+}
+
 /// Formats a duration as Go's `Duration.String` does, without the part below a millisecond: `250ms`, `1m20s`.
 pub fn format(duration: Duration) -> String {
     let milliseconds = duration.as_millis();

@@ -142,7 +142,7 @@ pub(super) fn resource_usage(pods: Vec<PodMetrics>, resource: &str, container: O
         let usages = containers.iter().map(|one| milli(one.usage.as_ref()?.get(resource)?));
         let value = usages.collect::<Option<Vec<_>>>()?.into_iter().reduce(i64::saturating_add)?;
         let taken = pod.timestamp.map(|time| time.0).unwrap_or_default();
-        let window = process::flags::duration(&pod.window).unwrap_or_default();
+        let window = api::duration::parse_unsigned(&pod.window).unwrap_or_default();
         Some((pod.metadata.name, Sample { value, taken, window }))
     };
     Reading::PerPod(pods.into_iter().filter_map(sample).collect())

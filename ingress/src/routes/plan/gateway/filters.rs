@@ -14,7 +14,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(400_000 * 3600);
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 
 pub(super) fn duration(text: Option<&str>) -> Result<Option<Duration>, String> {
-    Ok(text.map(process::flags::duration).transpose()?.map(|limit| limit.min(MAX_TIMEOUT)))
+    let parse = |text| api::duration::parse_unsigned(text).ok_or("write it with units, as 1m30s");
+    Ok(text.map(parse).transpose()?.map(|limit| limit.min(MAX_TIMEOUT)))
 }
 
 pub(super) fn retry(retry: &spec::Retry) -> Result<Retry, String> {
