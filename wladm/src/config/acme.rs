@@ -45,6 +45,7 @@ pub struct Acme {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AcmeZone {
     name: String,
+    #[serde(default)]
     namespaces: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     secret_name: Option<String>,

@@ -184,6 +184,19 @@ fn a_file_is_read_as_a_manifest_would_be() {
 }
 
 #[test]
+fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
+    let valid = "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
+    let config = parse(valid).unwrap();
+    let alias = &config.ingress.as_ref().unwrap().network_policy_aliases[0];
+    assert!(config.taint_control_planes);
+    assert_eq!((&*alias.namespace, &*alias.labels["rack"]), ("no", "1"));
+    assert_eq!(ClusterConfig::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
+
+    let error = parse(&format!("{valid}backup:\n  keep: 2\n  intervall: 1h")).unwrap_err().to_string();
+    assert!(error.starts_with("backup: unknown field `intervall`") && error.ends_with(" at line 7"), "{error}");
+}
+
+#[test]
 fn without_the_newer_fields_only_those_of_release_0_2_are_stored() {
     let stored =
         serde_json::to_value(parse("containerd: {}\nregistries: {a.b: {skipVerify: false}}").unwrap())

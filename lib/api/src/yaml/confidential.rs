@@ -15,7 +15,7 @@ const QUOTING: [(&str, &str); 4] = [
 
 /// Parses a stream like [`super::documents`].
 pub fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    super::documents(text).map_err(|error| unquoted(error, text))
+    super::documents(text).map_err(|error| unquoted(error, text, super::documents))
 }
 
 /// Deserializes a document. An error starts with the field's path.
@@ -79,12 +79,12 @@ pub fn is_name(key: &str) -> bool {
         && !key.chars().nth(1).is_some_and(char::is_uppercase)
 }
 
-/// Replaces a syntax error that quotes `text` with one that names the line.
-pub(super) fn unquoted(error: YamlError, text: &str) -> YamlError {
+/// Replaces a syntax error that quotes `text` with one that names the line. `parse` has returned the error.
+pub(super) fn unquoted<T>(error: YamlError, text: &str, parse: fn(&str) -> Result<T, YamlError>) -> YamlError {
     let YamlError::Syntax(message) = &error else { return error };
     let Some((_, cause)) = QUOTING.iter().find(|(start, _)| message.starts_with(start)) else { return error };
     let fails_alike =
-        |part: &str| matches!(super::documents(part), Err(YamlError::Syntax(other)) if other == *message);
+        |part: &str| matches!(parse(part), Err(YamlError::Syntax(other)) if other == *message);
     let ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
     let line = 1 + ends.partition_point(|&end| !fails_alike(&text[..end]));
     YamlError::Syntax(format!("line {line}: {cause}"))

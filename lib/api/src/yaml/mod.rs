@@ -4,6 +4,7 @@ pub mod confidential;
 mod printer;
 mod scalar;
 mod tree;
+pub mod typed;
 
 pub use printer::print;
 
@@ -35,7 +36,7 @@ impl YamlError {
 
 /// Deserializes the first document of a configuration file, with the errors of [`confidential`].
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
-    let (document, _) = read(text.as_bytes()).map_err(|error| confidential::unquoted(error, text))?;
+    let (document, _) = read(text.as_bytes()).map_err(|error| confidential::unquoted(error, text, documents))?;
     Ok(confidential::from_value(&document)?)
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Number, Value};
 
 use super::YamlError;
 
-const TAGS: &str = "tag:yaml.org,2002:";
+pub(super) const TAGS: &str = "tag:yaml.org,2002:";
 
 /// Resolves a scalar by its tag. `plain` means that it has neither quotes nor a tag.
 pub(super) fn resolve(tag: Option<&str>, plain: bool, text: String) -> Result<Value, YamlError> {

@@ -29,19 +29,35 @@ const MAX_TAG_PREFIX: usize = 1024;
 const MAX_DUPLICATES: usize = 100;
 const MERGE_TAG: &str = "tag:yaml.org,2002:merge";
 
-struct Node {
-    line: u64,
-    content: Content,
+pub(super) struct Node {
+    pub(super) line: u64,
+    pub(super) content: Content,
 }
 
-enum Content {
+/// A scalar as it is written.
+#[derive(Clone)]
+pub(super) struct Verbatim {
+    pub(super) text: String,
+    pub(super) tag: Option<String>,
+    /// Whether it has neither quotes nor a tag.
+    pub(super) is_plain: bool,
+}
+
+pub(super) enum Content {
     Scalar(Value),
+    Verbatim(Verbatim),
     /// The key `<<`.
     Merge,
     List(Vec<usize>),
     /// Alternating keys and values.
     Map(Vec<usize>),
     Alias(String, usize),
+}
+
+struct Document {
+    nodes: Vec<Node>,
+    value: Value,
+    duplicates: Vec<String>,
 }
 
 /// Reads the documents of a stream one at a time.
@@ -55,6 +71,8 @@ pub(super) struct Documents<'a> {
     position: u64,
     /// Whether the limits of an object apply to each document.
     is_limited: bool,
+    /// Whether scalars stay unresolved, and errors have the exact line instead of go-yaml's.
+    is_verbatim: bool,
 }
 
 impl<'a> Documents<'a> {
@@ -66,18 +84,23 @@ impl<'a> Documents<'a> {
         let last = text.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
         let open_line = (!last.is_empty()).then(|| last.iter().all(|byte| *byte == b' '));
         parser.set_input(text.chain(if open_line.is_some() { &b"\n"[..] } else { b"" }));
-        Ok(Self { parser, open_line, size: text.len() as u64, position: 0, is_limited: false })
+        Ok(Self { parser, open_line, size: text.len() as u64, position: 0, is_limited: false, is_verbatim: false })
     }
 
     pub(super) fn limited(self) -> Self {
         Self { is_limited: true, ..self }
     }
 
+    pub(super) fn verbatim(self) -> Self {
+        Self { is_verbatim: true, ..self }
+    }
+
     fn event(&mut self) -> Result<Event, YamlError> {
         // Some malformed input makes the library panic. The parser is never used again after an error.
         let parsed = unwind::catch(|| self.parser.parse());
         let on_panic = |_| YamlError::syntax("did not find expected whitespace or line break".to_owned());
-        let mut event = parsed.map_err(on_panic)?.map_err(|error| syntax_error(&error))?;
+        let convert = if self.is_verbatim { exact_syntax_error } else { syntax_error };
+        let mut event = parsed.map_err(on_panic)?.map_err(|error| convert(&error))?;
         if let EventData::Scalar { value, style: ScalarStyle::Literal | ScalarStyle::Folded, .. } =
             &mut event.data
             && let Some(is_blank) = self.open_line
@@ -95,6 +118,15 @@ impl<'a> Documents<'a> {
 
     /// The next document and its duplicate key errors; `None` after the last one.
     pub(super) fn next(&mut self) -> Result<Option<(Value, Vec<String>)>, YamlError> {
+        Ok(self.next_document()?.map(|document| (document.value, document.duplicates)))
+    }
+
+    /// The nodes of the next document, the root first. Its aliases, keys and merges are valid, and within the limits.
+    pub(super) fn next_nodes(&mut self) -> Result<Option<Vec<Node>>, YamlError> {
+        Ok(self.next_document()?.map(|document| document.nodes))
+    }
+
+    fn next_document(&mut self) -> Result<Option<Document>, YamlError> {
         loop {
             match self.event()?.data {
                 EventData::StreamEnd => return Ok(None),
@@ -117,7 +149,8 @@ impl<'a> Documents<'a> {
             ..Builder::default()
         };
         let value = builder.value(0, 0)?;
-        Ok(Some((value, builder.duplicates)))
+        let duplicates = builder.duplicates;
+        Ok(Some(Document { nodes, value, duplicates }))
     }
 
     /// Reads the nodes of one document, the root first.
@@ -131,6 +164,8 @@ impl<'a> Documents<'a> {
                     let is_merge = value == "<<" && (plain_implicit || tag.as_deref() == Some(MERGE_TAG));
                     let content = if is_merge {
                         Content::Merge
+                    } else if self.is_verbatim {
+                        Content::Verbatim(Verbatim { text: value, tag, is_plain: plain_implicit })
                     } else {
                         Content::Scalar(scalar::resolve(tag.as_deref(), plain_implicit, value)?)
                     };
@@ -214,6 +249,17 @@ fn syntax_error(error: &libyaml_safer::Error) -> YamlError {
     YamlError::syntax(format!("{prefix}{}", error.problem()))
 }
 
+/// Converts a parser error. The cause, such as a bracket that is not closed, may be where the enclosing value starts.
+fn exact_syntax_error(error: &libyaml_safer::Error) -> YamlError {
+    let [line, start] = [error.problem_mark(), error.context_mark()].map(|mark| Some(mark?.line + 1));
+    let problem = error.problem();
+    YamlError::syntax(match (line, start) {
+        (Some(line), Some(start)) if start < line => format!("line {line}: {problem}, in the value from line {start}"),
+        (Some(line), _) => format!("line {line}: {problem}"),
+        (None, _) => problem.to_string(),
+    })
+}
+
 /// Builds a value from nodes, replacing each alias with a copy of its anchor.
 #[derive(Default)]
 struct Builder<'a> {
@@ -234,6 +280,7 @@ impl Builder<'_> {
         self.count(at, depth)?;
         Ok(match &self.nodes[at].content {
             Content::Scalar(value) => value.clone(),
+            Content::Verbatim(scalar) => scalar.text.as_str().into(),
             Content::Merge => "<<".into(),
             Content::List(items) => {
                 items.iter().map(|&item| self.value(item, depth + 1)).collect::<Result<_, _>>()?
@@ -258,7 +305,7 @@ impl Builder<'_> {
         }
         if !self.open.is_empty() {
             self.copied += match &self.nodes[at].content {
-                Content::Scalar(Value::String(text)) => SCALAR_BYTES + text.len(),
+                Content::Scalar(Value::String(text)) | Content::Verbatim(Verbatim { text, .. }) => SCALAR_BYTES + text.len(),
                 Content::List(_) | Content::Map(_) => CONTAINER_BYTES,
                 _ => SCALAR_BYTES,
             };
