@@ -130,13 +130,13 @@ fn invalid(message: String) -> ConfigError {
     ConfigError::Invalid(vec![message])
 }
 
-fn only_document(text: &[u8]) -> Result<Value, ConfigError> {
-    let (first, duplicates) = api::yaml::read(text)?;
+fn only_document(bytes: &[u8]) -> Result<Value, ConfigError> {
+    let text = input::decode(bytes)?;
+    let (first, duplicates) = api::yaml::read(text.as_bytes())?;
     if let Some(duplicates) = duplicates {
         return Err(invalid(duplicates.replace("\n  ", " ")));
     }
-    // The YAML parser also reads UTF-16, but then only the first document.
-    let documents = std::str::from_utf8(text).map_or(Ok(Vec::new()), api::yaml::documents)?;
+    let documents = api::yaml::documents(&text)?;
     if documents.len() > 1 {
         return Err(invalid(format!("the file has {} YAML documents, not one", documents.len())));
     }
