@@ -13,8 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Text<T>(#[serde(with = "self")] pub T);
 
 pub fn serialize<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
-    // The alternate form of a duration is `12h`, not `PT12H`.
-    serializer.collect_str(&format_args!("{value:#}"))
+    serializer.collect_str(value)
 }
 
 pub fn deserialize<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(

@@ -10,7 +10,7 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use super::restic::ResticConfig;
-use super::{is_default, read_text};
+use super::{ConfigDuration, is_default, read_text};
 use crate::text::Text;
 
 const MAX_RECIPIENTS: usize = 32;
@@ -21,7 +21,7 @@ const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_hours(1);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct BackupConfig {
-    pub interval: Text<SignedDuration>,
+    pub interval: ConfigDuration,
     /// How many scheduled backups stay.
     pub keep: usize,
     pub directory: PathBuf,
@@ -34,7 +34,7 @@ pub struct BackupConfig {
     pub volumes: Option<VolumeSchedule>,
     /// How long a backup may take to copy all volumes of one node.
     #[serde(skip_serializing_if = "is_default")]
-    pub node_timeout: Option<Text<SignedDuration>>,
+    pub node_timeout: Option<ConfigDuration>,
     /// Whether backups may run hooks and stop pods. If unset, the ConfigMap `windlass-backup` decides.
     #[serde(skip_serializing_if = "is_default")]
     pub consistent_copies: Option<bool>,
@@ -46,7 +46,7 @@ pub struct BackupConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct VolumeSchedule {
-    pub interval: Text<SignedDuration>,
+    pub interval: ConfigDuration,
     pub keep: usize,
 }
 
@@ -250,7 +250,7 @@ impl fmt::Display for S3Url {
 impl Default for BackupConfig {
     fn default() -> Self {
         Self {
-            interval: Text(SignedDuration::from_hours(12)),
+            interval: ConfigDuration(SignedDuration::from_hours(12)),
             keep: 6,
             directory: "/var/lib/windlass/backups".into(),
             recipients: Vec::new(),
@@ -265,7 +265,7 @@ impl Default for BackupConfig {
 
 impl Default for VolumeSchedule {
     fn default() -> Self {
-        Self { interval: Text(SignedDuration::from_hours(24)), keep: 3 }
+        Self { interval: ConfigDuration(SignedDuration::from_hours(24)), keep: 3 }
     }
 }
 
@@ -299,7 +299,7 @@ mod tests {
             ),
             ("{volumes: {}, restic: {repository: /r, password: hunter2}}", "unknown field"),
             ("{volumes: {}, restic: {repository: /r, workDirectory: w}}", "workDirectory must be"),
-            ("nodeTimeout: -1h", "between 1s and 12h"),
+            ("nodeTimeout: -1h", "must not be negative"),
             ("nodeTimeout: 13h", "between 1s and 12h"),
         ] {
             let load = || serde_yaml::from_str::<BackupConfig>(yaml)?.validate();

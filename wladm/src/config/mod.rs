@@ -5,6 +5,7 @@ mod backup;
 pub mod containerd;
 pub(crate) mod default_ranges;
 pub(crate) mod document;
+mod duration;
 pub(crate) mod hardened;
 mod ingress;
 pub(crate) mod kubernetes_version;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 pub use self::acme::{Acme, AcmeZone};
 pub use self::backup::{BackupConfig, S3Config, S3Url, VolumeSchedule};
 pub use self::containerd::ContainerdConfig;
+pub use self::duration::ConfigDuration;
 pub use self::ingress::{GatewayAddresses, IngressConfig, PolicyAlias};
 pub use self::proxy::HttpProxy;
 pub use self::registry::{DEFAULT_REGISTRY, Registry};
@@ -109,7 +111,7 @@ pub struct ClusterConfig {
     pub scheduler_config_file: Option<PathBuf>,
     pub disable: BTreeSet<BuiltIn>,
     /// The lifetime of leaf certificates.
-    pub certificate_lifetime: Text<SignedDuration>,
+    pub certificate_lifetime: ConfigDuration,
     pub backup: BackupConfig,
 }
 
@@ -335,12 +337,11 @@ fn flag_value<'a>(flags: &'a [String], name: &str) -> Option<&'a str> {
     flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
 }
 
-/// Reads a file that a user wrote, in any encoding that wlctl takes for manifests.
+/// Reads a file that a user has named. A key that was given in place of its path is kept out of the error.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
     let is_pem = ["-----BEGIN", "LS0tLS1CRUdJT"].iter().any(|start| path.to_string_lossy().contains(start));
     ensure!(!is_pem, "expected the path of a file, not its content");
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    input::decode(&bytes, &path.to_string_lossy())
+    crate::files::read(path)
 }
 
 /// Cuts off all up to the `@` of a `USER:PASSWORD@HOST`, which users write for a registry's name.
@@ -392,7 +393,7 @@ impl Default for ClusterConfig {
             scheduler_config: None,
             scheduler_config_file: None,
             disable: BTreeSet::new(),
-            certificate_lifetime: Text(SignedDuration::from_hours(365 * 24)),
+            certificate_lifetime: ConfigDuration(SignedDuration::from_hours(365 * 24)),
             backup: BackupConfig::default(),
         }
     }

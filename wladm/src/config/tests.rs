@@ -184,6 +184,18 @@ fn a_file_is_read_as_a_manifest_would_be() {
 }
 
 #[test]
+fn days_are_stored_as_hours() {
+    let config = parse("certificateLifetime: 90d\nbackup: {interval: 1d12h, nodeTimeout: 1h 30m}").unwrap();
+    let stored = serde_json::to_value(&config).unwrap();
+    let durations = [&stored["certificateLifetime"], &stored["backup"]["interval"], &stored["backup"]["nodeTimeout"]];
+    assert_eq!(durations, ["2160h", "36h", "1h 30m"]);
+    assert_eq!(serde_json::from_value::<ClusterConfig>(stored).unwrap(), config);
+
+    let error = parse("backup:\n  interval: 1mo").unwrap_err().to_string();
+    assert_eq!(error, "backup.interval: write it with units, as 1m30s, 12h or 7d at line 4");
+}
+
+#[test]
 fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
     let valid = "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
     let config = parse(valid).unwrap();

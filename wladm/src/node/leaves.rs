@@ -340,11 +340,10 @@ mod tests {
     use super::*;
     use crate::machine::PKI;
     use crate::pki::rotation::Rotation;
-    use crate::text::Text;
 
     fn signed(root: &std::path::Path) -> (Host, Keys) {
         let mut host = Host::example(root);
-        host.cluster.config.certificate_lifetime = Text(SignedDuration::from_hours(3));
+        host.cluster.config.certificate_lifetime.0 = SignedDuration::from_hours(3);
         host.cluster.config.extra_sans = vec!["FD00:0::1".to_owned(), "api.example.com".to_owned()];
         let keys = Keys::create(&host.path(PKI)).unwrap();
         issue_all(&host, &keys).unwrap();
@@ -367,7 +366,7 @@ mod tests {
             required_by(&host).iter().map(|leaf| (leaf.name, RenewalReason::Validity)).collect();
         assert_eq!(renewal_reasons(&host, 110), []);
         assert_eq!((renewal_reasons(&host, 121), renewal_reasons(&host, -25 * 60)), (all.clone(), all));
-        host.cluster.config.certificate_lifetime = Text(SignedDuration::from_hours(8760));
+        host.cluster.config.certificate_lifetime.0 = SignedDuration::from_hours(8760);
         assert_eq!(renewal_reasons(&host, 0), []);
     }
 
