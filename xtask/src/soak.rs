@@ -100,7 +100,9 @@ fn save_logs(lab: &Lab, directory: &Path) -> Result<()> {
 }
 
 pub(crate) fn seconds(text: &str) -> Result<u64> {
-    let duration = text.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    let duration = text
+        .parse::<jiff::Span>()
+        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
     let duration = duration.ok().context("write it with units, as 1h30m or 2d")?;
     let range = SignedDuration::from_mins(1)..=SignedDuration::from_hours(720);
     ensure!(range.contains(&duration), "it must be between 1m and 720h");

@@ -31,13 +31,28 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-store", &["windlass-proto", "windlass-process"]),
     (
         "windlass-apiserver",
-        &["windlass-allocator", "windlass-annotations", "windlass-api", "windlass-input", "windlass-process", "windlass-proto", "windlass-telemetry"],
+        &[
+            "windlass-allocator",
+            "windlass-annotations",
+            "windlass-api",
+            "windlass-input",
+            "windlass-process",
+            "windlass-proto",
+            "windlass-telemetry",
+        ],
     ),
     ("windlass-kubelet-config", &["windlass-api", "windlass-process"]),
     ("windlass-cloud", &["windlass-api", "windlass-input", "windlass-process", "windlass-proto"]),
     (
         "windlass-scheduler",
-        &["windlass-allocator", "windlass-api", "windlass-client", "windlass-cloud", "windlass-input", "windlass-process"],
+        &[
+            "windlass-allocator",
+            "windlass-api",
+            "windlass-client",
+            "windlass-cloud",
+            "windlass-input",
+            "windlass-process",
+        ],
     ),
     (
         "windlass-controller-manager",
@@ -55,13 +70,31 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-federation", &["windlass-api", "windlass-client", "windlass-process"]),
     (
         "windlass-ingress",
-        &["windlass-allocator", "windlass-annotations", "windlass-api", "windlass-client", "windlass-input", "windlass-process"],
+        &[
+            "windlass-allocator",
+            "windlass-annotations",
+            "windlass-api",
+            "windlass-client",
+            "windlass-input",
+            "windlass-process",
+        ],
     ),
     (
         "windlass-kubelet",
-        &["windlass-api", "windlass-client", "windlass-input", "windlass-kubelet-config", "windlass-process", "windlass-proto", "windlass-telemetry"],
+        &[
+            "windlass-api",
+            "windlass-client",
+            "windlass-input",
+            "windlass-kubelet-config",
+            "windlass-process",
+            "windlass-proto",
+            "windlass-telemetry",
+        ],
     ),
-    ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-input", "windlass-netlink", "windlass-process"]),
+    (
+        "windlass-proxy",
+        &["windlass-api", "windlass-client", "windlass-input", "windlass-netlink", "windlass-process"],
+    ),
     (
         "windlass-simulation",
         &[
@@ -90,7 +123,14 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "windlass-lab",
-        &["windlass-api", "windlass-client", "windlass-cloud", "windlass-deploy", "windlass-input", "windlass-process"],
+        &[
+            "windlass-api",
+            "windlass-client",
+            "windlass-cloud",
+            "windlass-deploy",
+            "windlass-input",
+            "windlass-process",
+        ],
     ),
     ("wladm", &["windlass-deploy", "windlass-lab", "windlass-process"]),
     ("xtask", &["windlass-release"]),

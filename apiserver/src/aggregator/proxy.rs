@@ -128,7 +128,17 @@ fn set_identity_headers(headers: &mut HeaderMap, user: &User) {
 
 /// Percent-encodes the characters that a header name cannot hold.
 fn escape(key: &str) -> String {
-    const ESCAPED: &percent_encoding::AsciiSet = &api::URL_COMPONENT.remove(b'!').remove(b'#').remove(b'$').remove(b'&').remove(b'\'').remove(b'*').remove(b'+').remove(b'^').remove(b'`').remove(b'|');
+    const ESCAPED: &percent_encoding::AsciiSet = &api::URL_COMPONENT
+        .remove(b'!')
+        .remove(b'#')
+        .remove(b'$')
+        .remove(b'&')
+        .remove(b'\'')
+        .remove(b'*')
+        .remove(b'+')
+        .remove(b'^')
+        .remove(b'`')
+        .remove(b'|');
     percent_encoding::utf8_percent_encode(key, ESCAPED).to_string()
 }
 

@@ -94,7 +94,21 @@ pub(crate) fn resolves_to(sent: &str, decoded: &[u8]) -> bool {
 
 /// Escapes a part of a [`decoded`] path again.
 pub(crate) fn encode(bytes: &[u8]) -> String {
-    const ESCAPED: &AsciiSet = &api::URL_COMPONENT.remove(b'/').remove(b'!').remove(b'$').remove(b'&').remove(b'\'').remove(b'(').remove(b')').remove(b'*').remove(b'+').remove(b',').remove(b';').remove(b'=').remove(b':').remove(b'@');
+    const ESCAPED: &AsciiSet = &api::URL_COMPONENT
+        .remove(b'/')
+        .remove(b'!')
+        .remove(b'$')
+        .remove(b'&')
+        .remove(b'\'')
+        .remove(b'(')
+        .remove(b')')
+        .remove(b'*')
+        .remove(b'+')
+        .remove(b',')
+        .remove(b';')
+        .remove(b'=')
+        .remove(b':')
+        .remove(b'@');
     percent_encode(bytes, ESCAPED).to_string()
 }
 

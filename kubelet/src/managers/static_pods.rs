@@ -179,9 +179,7 @@ fn parse(bytes: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     let resource = api::resource::find("", "v1", "pods").expect("pods are built in");
     let decoded = api::decode::yaml(text.as_bytes(), &resource.schema, api::decode::FieldValidation::Strict);
     // Errors become Events, and a static pod cannot keep its passwords in a Secret.
-    let unquoted = |error: api::decode::DecodeError| match api::yaml::from_str::<serde_json::Value>(
-        &text,
-    ) {
+    let unquoted = |error: api::decode::DecodeError| match api::yaml::from_str::<serde_json::Value>(&text) {
         Ok(document) => api::yaml::confidential::without_bare_keys(error.to_string(), &document),
         Err(syntax) => syntax.to_string(),
     };

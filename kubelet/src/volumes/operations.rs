@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use process::mounts::{self, MOUNT_INFO};
 use parking_lot::Mutex;
+use process::mounts::{self, MOUNT_INFO};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-
 
 /// How long a caller waits for its turn and for a few system calls.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

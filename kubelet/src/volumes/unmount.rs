@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use process::mounts::{self, MOUNT_INFO};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use process::mounts::{self, MOUNT_INFO};
 
 use crate::error::io_error;
 use crate::host::files::optional;

@@ -387,7 +387,9 @@ pub fn percent_encode(text: &str) -> String {
 /// The text from the first percent sign that two hexadecimal digits do not follow. Go rejects such a URL, whereas
 /// `percent_encoding` decodes the rest of it.
 pub fn malformed_escape(text: &str) -> Option<&str> {
-    let is_escape = |rest: &&str| rest.get(1..3).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let is_escape = |rest: &&str| {
+        rest.get(1..3).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    };
     text.match_indices('%').map(|(at, _)| &text[at..]).find(|rest| !is_escape(rest))
 }
 
@@ -398,7 +400,9 @@ mod tests {
     #[test]
     fn an_escape_needs_two_hexadecimal_digits() {
         assert_eq!(percent_encode("a-_.~ /%é"), "a-_.~%20%2F%25%C3%A9");
-        for (text, expected) in [("a%2fb%C3", None), ("a%2", Some("%2")), ("%20%+1b", Some("%+1b")), ("%aé", Some("%aé"))] {
+        for (text, expected) in
+            [("a%2fb%C3", None), ("a%2", Some("%2")), ("%20%+1b", Some("%+1b")), ("%aé", Some("%aé"))]
+        {
             assert_eq!(malformed_escape(text), expected, "{text}");
         }
     }

@@ -20,7 +20,10 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
         return Ok(text);
     }
     let line = 1 + text.matches('\n').count();
-    Err(io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: invalid encoding; save it as UTF-8")))
+    Err(io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("line {line}: invalid encoding; save it as UTF-8"),
+    ))
 }
 
 /// As [`decode`], but malformed text becomes U+FFFD. For a file whose lines count one by one, and which is still used

@@ -54,7 +54,9 @@ mod tests {
         for (text, milliseconds) in [("0", 0), ("100ms", 100), ("1.5s", 1_500), ("1h0m1s", 3_601_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(milliseconds)));
         }
-        for (text, minutes) in [("1h 30m", 90), ("7d", 10_080), ("1d12h", 2160), ("999999999h", 59_999_999_940)] {
+        for (text, minutes) in
+            [("1h 30m", 90), ("7d", 10_080), ("1d12h", 2160), ("999999999h", 59_999_999_940)]
+        {
             assert_eq!(duration(text), Ok(Duration::from_mins(minutes)));
         }
         for text in ["", "5", "-1s", "-1d", "soon", "1mo"] {

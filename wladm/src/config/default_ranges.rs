@@ -104,7 +104,9 @@ pub(crate) fn gives_ranges(text: &str, section: &str) -> bool {
     // Only a file that is known to omit them gets other ranges.
     let Ok(documents) = api::yaml::typed::documents(text) else { return true };
     let is_given = |config: &Value| FIELDS.iter().any(|field| !config[field].is_null());
-    documents.iter().any(|document| document.decode::<Value>().map_or(true, |file| file.pointer(section).is_some_and(is_given)))
+    documents.iter().any(|document| {
+        document.decode::<Value>().map_or(true, |file| file.pointer(section).is_some_and(is_given))
+    })
 }
 
 #[cfg(test)]

@@ -187,7 +187,8 @@ fn a_file_is_read_as_a_manifest_would_be() {
 fn days_are_stored_as_hours() {
     let config = parse("certificateLifetime: 90d\nbackup: {interval: 1d12h, nodeTimeout: 1h 30m}").unwrap();
     let stored = serde_json::to_value(&config).unwrap();
-    let durations = [&stored["certificateLifetime"], &stored["backup"]["interval"], &stored["backup"]["nodeTimeout"]];
+    let durations =
+        [&stored["certificateLifetime"], &stored["backup"]["interval"], &stored["backup"]["nodeTimeout"]];
     assert_eq!(durations, ["2160h", "36h", "1h 30m"]);
     assert_eq!(serde_json::from_value::<ClusterConfig>(stored).unwrap(), config);
 
@@ -197,7 +198,8 @@ fn days_are_stored_as_hours() {
 
 #[test]
 fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
-    let valid = "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
+    let valid =
+        "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
     let config = parse(valid).unwrap();
     let alias = &config.ingress.as_ref().unwrap().network_policy_aliases[0];
     assert!(config.taint_control_planes);
@@ -205,7 +207,10 @@ fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
     assert_eq!(ClusterConfig::parse(&config.to_yaml().unwrap(), Path::new("")).unwrap(), config);
 
     let error = parse(&format!("{valid}backup:\n  keep: 2\n  intervall: 1h")).unwrap_err().to_string();
-    assert!(error.starts_with("backup: unknown field `intervall`") && error.ends_with(" at line 7"), "{error}");
+    assert!(
+        error.starts_with("backup: unknown field `intervall`") && error.ends_with(" at line 7"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -62,7 +62,8 @@ impl MountTable {
         let read = |path: &str| fs::read(below(root, path)).unwrap_or_default();
 
         let fstab = read("/etc/fstab");
-        let mut configured = Vec::from_iter(fstab.split(|byte| *byte == b'\n').filter_map(ConfiguredMount::from_fstab));
+        let mut configured =
+            Vec::from_iter(fstab.split(|byte| *byte == b'\n').filter_map(ConfiguredMount::from_fstab));
         let units = files::entries(&below(root, "/etc/systemd/system"));
         configured
             .extend(units.iter().filter_map(|(name, unit)| ConfiguredMount::from_unit(name, unit, &units)));
@@ -169,7 +170,11 @@ mod tests {
     fn a_latin_1_mount_point_is_matched_with_its_line_of_fstab() {
         let root = tempfile::tempdir().unwrap();
         let root = &root.path().canonicalize().unwrap();
-        files::write_public(&below(root, mounts::MOUNT_INFO), b"36 35 8:1 / /caf\xe9 rw - ext4 /dev/sdb rw\n").unwrap();
+        files::write_public(
+            &below(root, mounts::MOUNT_INFO),
+            b"36 35 8:1 / /caf\xe9 rw - ext4 /dev/sdb rw\n",
+        )
+        .unwrap();
         files::write_public(&below(root, "/etc/fstab"), b"/dev/sdb /caf\xe9 ext4 defaults\n").unwrap();
         let path = mounts::unescaped(b"/caf\xe9/data");
 

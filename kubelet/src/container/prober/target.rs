@@ -54,7 +54,8 @@ impl<'a> Reference<'a> {
 }
 
 fn escaped(target: &str) -> String {
-    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    const ESCAPED: &percent_encoding::AsciiSet =
+        &percent_encoding::CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
     percent_encoding::utf8_percent_encode(target, ESCAPED).to_string()
 }
 

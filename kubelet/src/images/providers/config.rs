@@ -82,8 +82,7 @@ impl TryFrom<String> for GoDuration {
 pub(super) fn load(path: &Path, binaries: &Path) -> Result<Vec<Config>, String> {
     let mut providers = Vec::new();
     for file in files(path).map_err(|error| format!("{}: {error}", path.display()))? {
-        let parsed =
-            input::read(&file).map_err(|error| error.to_string()).and_then(|text| parse(&text));
+        let parsed = input::read(&file).map_err(|error| error.to_string()).and_then(|text| parse(&text));
         providers.extend(parsed.map_err(|error| format!("{}: {error}", file.display()))?);
     }
     if providers.is_empty() {

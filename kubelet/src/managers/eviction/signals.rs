@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use process::mounts;
 use nix::sys::statvfs::{Statvfs, statvfs};
+use process::mounts;
 
 use super::tracker::Level;
 use crate::node::{machine, usage};

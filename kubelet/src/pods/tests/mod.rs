@@ -199,8 +199,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         // The kubelet leaves its mounts to the next one.
         let table = std::fs::read(process::mounts::MOUNT_INFO).unwrap();
-        for mount in
-            process::mounts::parse(&table).filter(|one| one.point.starts_with(self.directory.path()))
+        for mount in process::mounts::parse(&table).filter(|one| one.point.starts_with(self.directory.path()))
         {
             let _ = nix::mount::umount(&mount.point);
         }

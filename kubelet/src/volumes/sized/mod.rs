@@ -25,9 +25,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use process::mounts;
 use defaults::path::{GROWING_PREFIX, IMAGE_SUFFIX, IMPORTED_PREFIX, LOCK_PREFIX, NEW_PREFIX};
 use process::error_chain;
+use process::mounts;
 use tracing::warn;
 
 use super::unmount;

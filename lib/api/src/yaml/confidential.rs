@@ -80,11 +80,14 @@ pub fn is_name(key: &str) -> bool {
 }
 
 /// Replaces a syntax error that quotes `text` with one that names the line. `parse` has returned the error.
-pub(super) fn unquoted<T>(error: YamlError, text: &str, parse: fn(&str) -> Result<T, YamlError>) -> YamlError {
+pub(super) fn unquoted<T>(
+    error: YamlError,
+    text: &str,
+    parse: fn(&str) -> Result<T, YamlError>,
+) -> YamlError {
     let YamlError::Syntax(message) = &error else { return error };
     let Some((_, cause)) = QUOTING.iter().find(|(start, _)| message.starts_with(start)) else { return error };
-    let fails_alike =
-        |part: &str| matches!(parse(part), Err(YamlError::Syntax(other)) if other == *message);
+    let fails_alike = |part: &str| matches!(parse(part), Err(YamlError::Syntax(other)) if other == *message);
     let ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
     let line = 1 + ends.partition_point(|&end| !fails_alike(&text[..end]));
     YamlError::Syntax(format!("line {line}: {cause}"))

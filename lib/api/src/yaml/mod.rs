@@ -36,7 +36,8 @@ impl YamlError {
 
 /// Deserializes the first document of a configuration file, with the errors of [`confidential`].
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
-    let (document, _) = read(text.as_bytes()).map_err(|error| confidential::unquoted(error, text, documents))?;
+    let (document, _) =
+        read(text.as_bytes()).map_err(|error| confidential::unquoted(error, text, documents))?;
     Ok(confidential::from_value(&document)?)
 }
 

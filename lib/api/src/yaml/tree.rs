@@ -84,7 +84,14 @@ impl<'a> Documents<'a> {
         let last = text.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
         let open_line = (!last.is_empty()).then(|| last.iter().all(|byte| *byte == b' '));
         parser.set_input(text.chain(if open_line.is_some() { &b"\n"[..] } else { b"" }));
-        Ok(Self { parser, open_line, size: text.len() as u64, position: 0, is_limited: false, is_verbatim: false })
+        Ok(Self {
+            parser,
+            open_line,
+            size: text.len() as u64,
+            position: 0,
+            is_limited: false,
+            is_verbatim: false,
+        })
     }
 
     pub(super) fn limited(self) -> Self {
@@ -254,7 +261,9 @@ fn exact_syntax_error(error: &libyaml_safer::Error) -> YamlError {
     let [line, start] = [error.problem_mark(), error.context_mark()].map(|mark| Some(mark?.line + 1));
     let problem = error.problem();
     YamlError::syntax(match (line, start) {
-        (Some(line), Some(start)) if start < line => format!("line {line}: {problem}, in the value from line {start}"),
+        (Some(line), Some(start)) if start < line => {
+            format!("line {line}: {problem}, in the value from line {start}")
+        }
         (Some(line), _) => format!("line {line}: {problem}"),
         (None, _) => problem.to_string(),
     })
@@ -305,7 +314,9 @@ impl Builder<'_> {
         }
         if !self.open.is_empty() {
             self.copied += match &self.nodes[at].content {
-                Content::Scalar(Value::String(text)) | Content::Verbatim(Verbatim { text, .. }) => SCALAR_BYTES + text.len(),
+                Content::Scalar(Value::String(text)) | Content::Verbatim(Verbatim { text, .. }) => {
+                    SCALAR_BYTES + text.len()
+                }
                 Content::List(_) | Content::Map(_) => CONTAINER_BYTES,
                 _ => SCALAR_BYTES,
             };

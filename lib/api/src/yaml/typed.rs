@@ -92,15 +92,24 @@ impl Node {
                 entries.extend(value.into_merged());
             } else if let Shape::Scalar(Verbatim { text: key, .. }) = Self::expand(nodes, key)?.shape {
                 if let Some(first) = lines.insert(key.clone(), line) {
-                    let name = if is_name(&key) && !value.is_null() { format!(" `{key}`") } else { String::new() };
-                    return Err(YamlError::syntax(format!("line {line}: duplicate key{name}; line {first} has it too")));
+                    let name =
+                        if is_name(&key) && !value.is_null() { format!(" `{key}`") } else { String::new() };
+                    return Err(YamlError::syntax(format!(
+                        "line {line}: duplicate key{name}; line {first} has it too"
+                    )));
                 }
                 entries.push(Entry { key, line, value });
             }
         }
 
-        let last: HashMap<_, _> = entries.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect();
-        Ok(entries.into_iter().enumerate().filter(|(at, entry)| last[&entry.key] == *at).map(|(_, entry)| entry).collect())
+        let last: HashMap<_, _> =
+            entries.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect();
+        Ok(entries
+            .into_iter()
+            .enumerate()
+            .filter(|(at, entry)| last[&entry.key] == *at)
+            .map(|(_, entry)| entry)
+            .collect())
     }
 
     fn into_merged(self) -> Vec<Entry> {
@@ -114,7 +123,8 @@ impl Node {
     /// The text of a scalar.
     fn text(&self) -> Result<Option<&str>, Error> {
         let Shape::Scalar(scalar) = &self.shape else { return Ok(None) };
-        let is_known = |tag: &str| tag.strip_prefix(scalar::TAGS).is_some_and(|name| KNOWN_TAGS.contains(&name));
+        let is_known =
+            |tag: &str| tag.strip_prefix(scalar::TAGS).is_some_and(|name| KNOWN_TAGS.contains(&name));
         if !scalar.tag.as_deref().is_none_or(is_known) {
             return Err(Error::custom("quote a value that starts with !"));
         }
@@ -140,7 +150,9 @@ impl Node {
             None if is_tagged => return Err(Error::custom("the value does not have the type of its tag")),
             Some(Value::Null) => Value::Null,
             Some(Value::Bool(value)) if text.eq_ignore_ascii_case(&value.to_string()) => value.into(),
-            Some(Value::Number(number)) if !is_octal && !text.contains('_') => Value::Number(text.parse().unwrap_or(number)),
+            Some(Value::Number(number)) if !is_octal && !text.contains('_') => {
+                Value::Number(text.parse().unwrap_or(number))
+            }
             _ => text.into(),
         })
     }
@@ -163,9 +175,10 @@ impl<'de> Deserializer<'de> for &Node {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match &self.shape {
-            Shape::Scalar(_) => {
-                self.untyped(self.text()?.unwrap_or_default())?.deserialize_any(visitor).map_err(Error::custom)
-            }
+            Shape::Scalar(_) => self
+                .untyped(self.text()?.unwrap_or_default())?
+                .deserialize_any(visitor)
+                .map_err(Error::custom),
             Shape::List(items) => visitor.visit_seq(Items(items.iter().enumerate())),
             Shape::Map(entries) => visitor.visit_map(Entries { rest: entries, fields: &[] }),
         }
@@ -192,19 +205,32 @@ impl<'de> Deserializer<'de> for &Node {
         if self.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.is_null() { visitor.visit_seq(Items([].iter().enumerate())) } else { self.deserialize_any(visitor) }
+        if self.is_null() {
+            visitor.visit_seq(Items([].iter().enumerate()))
+        } else {
+            self.deserialize_any(visitor)
+        }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_struct("", &[], visitor)
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, _: &'static str, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         match &self.shape {
             Shape::Map(entries) => visitor.visit_map(Entries { rest: entries, fields }),
             // A derived visitor would take the items for the fields in their order.
@@ -215,7 +241,12 @@ impl<'de> Deserializer<'de> for &Node {
     }
 
     /// Only variants without data are supported.
-    fn deserialize_enum<V: Visitor<'de>>(self, _: &'static str, _: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         match self.text()? {
             Some(text) => visitor.visit_enum(StrDeserializer::new(text)),
             None => self.deserialize_any(visitor),
@@ -262,7 +293,8 @@ impl<'de> de::MapAccess<'de> for Entries<'_> {
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         let entry = self.rest.split_off_first().expect("a value follows its key");
-        seed.deserialize(&entry.value).map_err(|error| error.at(&entry.value).within(&format!(".{}", entry.key)))
+        seed.deserialize(&entry.value)
+            .map_err(|error| error.at(&entry.value).within(&format!(".{}", entry.key)))
     }
 }
 
@@ -344,7 +376,9 @@ mod tests {
 
     #[test]
     fn merged_fields_can_be_overridden() {
-        let host = decode("peers:\n- &a {name: a, port: 1}\n- &b {port: 2, tainted: on}\n- {<<: [*a, *b], name: c}").unwrap();
+        let host =
+            decode("peers:\n- &a {name: a, port: 1}\n- &b {port: 2, tainted: on}\n- {<<: [*a, *b], name: c}")
+                .unwrap();
         assert_eq!(host.peers[2], Host { name: "c".to_owned(), port: 1, tainted: true, ..Host::default() });
     }
 
@@ -352,7 +386,11 @@ mod tests {
     fn an_error_names_the_path_and_the_line() {
         for (text, start, end) in [
             ("tainted: yes\nnome: a\nport: 1", "unknown field `nome`", " at line 2"),
-            ("peers:\n- {}\n- name: a\n  port: x", "peers[1].port: invalid type: string, expected u16", " at line 4"),
+            (
+                "peers:\n- {}\n- name: a\n  port: x",
+                "peers[1].port: invalid type: string, expected u16",
+                " at line 4",
+            ),
             ("port: 1\nname: !abc\n", "name: quote a value that starts with !", " at line 2"),
             ("port: 1\npeers: [[a]]", "peers[0]: invalid type: sequence", " at line 2"),
             ("name: a\nport: 1\nname: b", "yaml: line 3: duplicate key `name`", "line 1 has it too"),

@@ -47,7 +47,9 @@ fn unquote(value: &str) -> Option<String> {
     loop {
         match characters.next()? {
             character if character == quote => break,
-            '\\' if quote == '"' => text.push(characters.next_if(|next| "$`\"\\".contains(*next)).unwrap_or('\\')),
+            '\\' if quote == '"' => {
+                text.push(characters.next_if(|next| "$`\"\\".contains(*next)).unwrap_or('\\'))
+            }
             character => text.push(character),
         }
     }

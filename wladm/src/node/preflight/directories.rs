@@ -191,8 +191,7 @@ fn changes(host: &Host, proposal: &Proposal) -> Findings {
     // An interrupted move has filled its target, and is checked again once it is settled.
     if host.settings.data_dir != *wanted && !host.path(DataMove::PATH).exists() {
         let target = Directory::data(&host.root, wanted.as_deref().unwrap_or(Path::new(DEFAULT)));
-        let mounts =
-            process::mounts::points(host.path(process::mounts::MOUNT_INFO)).unwrap_or_default();
+        let mounts = process::mounts::points(host.path(process::mounts::MOUNT_INFO)).unwrap_or_default();
         match DataMove::plan(host, wanted.clone(), &mounts) {
             Ok(plan) => {
                 findings.warnings = target.examine().warnings;
@@ -459,7 +458,10 @@ mod tests {
 
     fn host(root: &Path) -> Host {
         let host = Host::example(root);
-        for point in process::mounts::parse(MOUNTS.as_bytes()).map(|mount| mount.point).chain(["/srv".into(), "/mnt/absent".into()]) {
+        for point in process::mounts::parse(MOUNTS.as_bytes())
+            .map(|mount| mount.point)
+            .chain(["/srv".into(), "/mnt/absent".into()])
+        {
             fs::create_dir_all(host.path(point)).unwrap();
         }
         for (path, text) in [

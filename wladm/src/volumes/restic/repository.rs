@@ -480,7 +480,9 @@ mod tests {
 
     #[test]
     fn a_password_file_means_what_it_does_to_restic() {
-        for bytes in [&b" a b\n"[..], b"\xef\xbb\xbfa b\r\n", b"\xff\xfea\0 \0b\0\r\0\n\0", b"\xfe\xff\0a\0 \0b"] {
+        for bytes in
+            [&b" a b\n"[..], b"\xef\xbb\xbfa b\r\n", b"\xff\xfea\0 \0b\0\r\0\n\0", b"\xfe\xff\0a\0 \0b"]
+        {
             assert_eq!(decode_password(bytes).unwrap(), "a b");
         }
         assert!(decode_password(b"caf\xe9").is_err());

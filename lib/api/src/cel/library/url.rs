@@ -161,6 +161,20 @@ fn unescape(text: &str) -> Result<String, String> {
 }
 
 fn escape(path: &str) -> String {
-    const ESCAPED: &percent_encoding::AsciiSet = &crate::URL_COMPONENT.remove(b'$').remove(b'&').remove(b'+').remove(b',').remove(b'/').remove(b':').remove(b';').remove(b'=').remove(b'@').remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
+    const ESCAPED: &percent_encoding::AsciiSet = &crate::URL_COMPONENT
+        .remove(b'$')
+        .remove(b'&')
+        .remove(b'+')
+        .remove(b',')
+        .remove(b'/')
+        .remove(b':')
+        .remove(b';')
+        .remove(b'=')
+        .remove(b'@')
+        .remove(b'!')
+        .remove(b'\'')
+        .remove(b'(')
+        .remove(b')')
+        .remove(b'*');
     percent_encoding::utf8_percent_encode(path, ESCAPED).to_string()
 }
