@@ -5,8 +5,10 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use client::{Client, Key};
+use http_body_util::BodyExt;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use k8s_openapi::api::core::v1::Node;
+use serde_json::Value;
 
 use super::setup::{self, HostArgs};
 use crate::cluster::discovery::{self, VerifiedServer};
@@ -21,10 +23,11 @@ use crate::node::host::Host;
 use crate::node::leaves::{self, KUBELET_CLIENT};
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings, Problems};
-use crate::node::{self, services};
+use crate::node::{self, release, services};
 use crate::operation::{self, Scope};
 use crate::pki::keys::Keys;
 use crate::progress::{Progress, Timeout};
+use crate::releases::{self, skew};
 use crate::suggestion::suggest;
 use crate::{files, network};
 
@@ -58,6 +61,25 @@ pub(super) struct JoinGrant {
     keys: Option<Keys>,
 }
 
+impl JoinGrant {
+    /// Fails if a control plane runs a release that this one does not work beside. Workers do not count: one that is
+    /// older or gone must not keep its replacement out.
+    async fn ensure_supported(&self) -> Result<()> {
+        let client = &self.contact.client;
+        let mut versions = Vec::new();
+        for machine in &self.cluster.control_planes {
+            let node = client.api::<Node>().get(&Key::new("", &machine.name)).await?;
+            let report = node.as_ref().and_then(HostReport::read);
+            versions.extend(report.map(|report| (machine.name.as_str(), release::version(&report.release))));
+        }
+        // The agents of the oldest releases report nothing.
+        versions.push(("the API server", api_server_version(client).await?));
+
+        let supported = versions.iter().try_for_each(|(name, version)| skew::ensure_supported(name, version));
+        supported.context("nothing was changed")
+    }
+}
+
 /// Joins, or completes what an earlier run began.
 pub async fn run(mut args: JoinArgs) -> Result<()> {
     args.host.settings.witness = args.witness;
@@ -72,8 +94,11 @@ pub async fn run(mut args: JoinArgs) -> Result<()> {
                 if args.control_plane { "leave out" } else { "add" }
             );
             args.host.ensure_same(&host)?;
+            skew::ensure_supported("this host", &releases::version_of(&host.wladm))
+                .context("nothing was changed; after `wladm reset`, a host of any release can join")?;
             let grant = progress.step("Contacting the cluster", readmit(&host, &args, &token)).await?;
             if let Some(grant) = &grant {
+                grant.ensure_supported().await?;
                 let registries = std::mem::take(&mut host.cluster.config.registries);
                 host.cluster = grant.cluster.clone();
                 host.cluster.config.registries = registries;
@@ -122,6 +147,7 @@ pub(super) async fn plan(
     progress: &mut Progress,
 ) -> Result<(Host, JoinGrant)> {
     let grant = progress.step("Contacting the cluster", admit(server, token, control_plane)).await?;
+    grant.ensure_supported().await?;
     progress.show("Checking this host");
     let host = args.describe(grant.cluster.clone(), control_plane, Some(grant.contact.peer))?;
     // A worker that came through a public address is outside the control planes' network.
@@ -184,6 +210,16 @@ async fn admit(server: &str, token: &Token, control_plane: bool) -> Result<JoinG
     let keys =
         if control_plane { Some(shared_keys::fetch_with(&contact.client, token).await?) } else { None };
     Ok(JoinGrant { cluster, contact, keys })
+}
+
+/// The Windlass version of the API server; empty for upstream's.
+async fn api_server_version(client: &Client) -> Result<Vec<u64>> {
+    let response = client.rest().send(http::Request::get("/version").body(Default::default())?).await?;
+    let body = response.into_body().collect().await.context("cannot read the API server's version")?;
+
+    let info: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
+    let version = info["goVersion"].as_str().and_then(|text| text.strip_prefix("windlass-"));
+    Ok(version.map_or_default(release::version))
 }
 
 async fn has_node(client: &Client, name: &str) -> Result<bool> {

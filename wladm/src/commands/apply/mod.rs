@@ -19,6 +19,7 @@ mod review;
 mod role;
 mod session;
 mod shell;
+mod skew;
 mod skipped;
 mod ssh;
 mod step;

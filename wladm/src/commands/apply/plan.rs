@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 
 use super::phase::{Phase, is_half_changed};
+use super::skew::UnsupportedHosts;
 use super::step::Step;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::observed::{ControlPlaneView, Observed, ReleaseState};
@@ -33,7 +34,9 @@ impl<'a> Plan<'a> {
             observed.cluster.as_ref().map(|view| view.control_planes.clone()).unwrap_or_default();
         let mut has_api = observed.cluster.as_ref().is_some_and(|view| view.error.is_none());
         let mut successor = None;
-        for mut step in ordered(file, observed, differences) {
+        let mut steps = ordered(file, observed, differences);
+        plan.held = UnsupportedHosts::of(observed).hold_back(&mut steps, observed);
+        for mut step in steps {
             has_api |= step.change == Change::Init;
             let resumes_storage = step.change == Change::MoveData
                 && observed.member(&step.host.name).is_some_and(|one| one.is_changing_storage);

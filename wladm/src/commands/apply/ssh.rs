@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -25,6 +25,7 @@ use crate::node::release;
 use crate::operation::Holder;
 use crate::orders::staging::{self, Manifest, Source, WLADM};
 use crate::progress::Timeout;
+use crate::releases::skew::{self, Skew};
 
 /// The first release whose helper takes the lock and checks values and preconditions.
 const FIRST_GUARDED: &str = "0.4.0";
@@ -284,7 +285,13 @@ impl<'a> Connection<'a> {
         // upload.sh deletes a helper that no run has begun to use for a day.
         let script = command!("touch -c -- {} || : && echo && exec {} --version", helper, helper);
         let version = shell.run(&script, "", &[]).await?;
-        Ok(Some(Self { shell, source, helper, release: release::version(&version), machine }))
+        let release = release::version(&version);
+        ensure!(
+            Skew::of(&release).is_supported(),
+            "the binaries of --from are of release {}: run their own wladm",
+            skew::dotted(&release)
+        );
+        Ok(Some(Self { shell, source, helper, release, machine }))
     }
 
     fn predates(&self, release: &str) -> bool {

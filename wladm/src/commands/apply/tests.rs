@@ -23,7 +23,10 @@ pub(super) fn parse(hosts: &str, config: &str) -> Result<ClusterFile> {
 
 /// The plan or the error for a cluster of the nodes in `running`, each with an optional `:CONDITION`.
 fn planned(hosts: &str, config: &str, running: &str) -> String {
-    let file = parse(hosts, config).unwrap();
+    describe_plan(&parse(hosts, config).unwrap(), &observe(running))
+}
+
+fn observe(running: &str) -> Observed {
     let mut observed = Observed::default();
     let mut view = ClusterView::default();
     for node in running.split_whitespace() {
@@ -46,15 +49,16 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
             }],
             config: (condition != "stale").then(ClusterConfig::default),
             release: match condition {
-                "old" => ReleaseState::Other,
+                "old" | "ancient" => ReleaseState::Other,
                 "newer" => ReleaseState::Newer,
                 _ => ReleaseState::Same,
             },
+            unsupported: (condition == "ancient").then(|| format!("{name} is too old")),
             ..Member::default()
         };
         let state = match condition {
-            "gone" => HostState::Empty,
-            "off" | "off-old" | "unborn" => HostState::Unreachable(String::new()),
+            "gone" | "gone-ancient" => HostState::Empty,
+            "off" | "off-old" | "off-ancient" | "unborn" => HostState::Unreachable(String::new()),
             _ => HostState::Member(member.into()),
         };
         let error = (!matches!(state, HostState::Member(_))).then(String::new);
@@ -68,8 +72,9 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
         }
         view.is_unused |= condition == "unused";
         view.error = view.error.or((condition == "stranded").then(String::new));
-        let report = (condition != "off-old")
-            .then(|| HostReport { release: env!("CARGO_PKG_VERSION").to_owned(), configured: true });
+        let release = if condition.ends_with("ancient") { "0.4.0" } else { env!("CARGO_PKG_VERSION") };
+        let report =
+            (condition != "off-old").then(|| HostReport { release: release.to_owned(), configured: true });
         view.nodes.insert(
             name.to_owned(),
             NodeView {
@@ -93,7 +98,11 @@ fn planned(hosts: &str, config: &str, running: &str) -> String {
         }
     }
     observed.cluster = Some(view).filter(|view| !view.control_planes.is_empty());
-    match Plan::new(&file, &observed, &compare(Some(&file), &observed), false) {
+    observed
+}
+
+fn describe_plan(file: &ClusterFile, observed: &Observed) -> String {
+    match Plan::new(file, observed, &compare(Some(file), observed), false) {
         Ok(Plan { steps, held }) => {
             let steps = steps.iter().map(|one| format!("{:?} {}", one.change, one.host.name));
             Vec::from_iter(steps.chain(held.map(|_| "held".to_owned()))).join(", ")
@@ -150,6 +159,36 @@ fn hosts_that_contradict_the_file_get_no_plan() {
         assert!(found.contains(expected), "{found}");
     }
     assert!(planned(C1, "name: other", "c1").contains("name cannot change"));
+}
+
+#[test]
+fn a_host_that_is_too_old_stops_an_upgrade_and_no_removal() {
+    for (others, running, expected) in [
+        ("{name: w1}", "c1:old w1:ancient", "held"),
+        ("{name: w1}", "c1:old w1:off-ancient", "held"),
+        ("{name: w1}", "c1:old w1:gone-ancient", "held"),
+        ("{name: w1}", "c1:old w1:old unlisted:ancient", "held"),
+        ("{name: w1}, {name: w2}", "c1:old w1:ancient", "held"),
+        ("{name: w1, state: absent}", "c1:old w1:ancient", "Remove w1, Reset w1, held"),
+        ("{name: w1, state: absent}, {name: w2}", "c1:old w1:ancient", "Remove w1, Reset w1, held"),
+        ("{name: w1, state: lost}", "c1:old w1:gone-ancient", "Forget w1, held"),
+        ("{name: w1}, {name: w2, state: absent}", "c1:old w1:ancient w2:old", "Remove w2, Reset w2, held"),
+        // w2 must not leave before w3 has joined.
+        ("{name: w1}, {name: w2, state: absent}, {name: w3}", "c1:old w1:ancient w2:old", "held"),
+        // As after the restore of an old archive, the control plane is not upgraded.
+        ("{name: w1, state: absent}", "c1 w1:ancient", "Remove w1, Reset w1"),
+        ("{name: w1}, {name: w2}", "c1 w1:ancient", "Join w2"),
+        ("{name: w1}", "c1 unlisted:off-ancient", "Join w1"),
+        ("{name: w1}", "c1:ancient w1:ancient", "c1 is too old"),
+    ] {
+        let file = parse(&format!("{C1}, {others}"), "").unwrap();
+        let mut observed = observe(running);
+        skipped::skip_conflicts(&file, &mut observed);
+
+        let found = describe_plan(&file, &observed);
+        let is_rejected = found.starts_with("the file cannot be applied") && found.contains("c1 is too old");
+        assert_eq!(if is_rejected { "c1 is too old" } else { &found }, expected, "{others} on {running}");
+    }
 }
 
 #[test]

@@ -28,6 +28,7 @@ use crate::orders::action::{Action, Running};
 use crate::orders::staging::Source;
 use crate::orders::transfer;
 use crate::progress::Timeout;
+use crate::releases::skew;
 
 /// The configuration from before a rollout that stopped at a worker.
 const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
@@ -77,6 +78,9 @@ pub(crate) async fn upgrade(
         "this host runs a release whose agents take no orders. Upgrade once with `wladm apply`, or with `wladm upgrade` \
          on each host, control planes first"
     );
+    // Also the workers of --skip, which would stay behind.
+    skew::ensure_none_too_old(coordinator.releases.iter().map(|(name, version)| (&**name, version.clone())))
+        .context("no host was changed")?;
     if let Some(name) = coordinator.later.as_ref().filter(|_| directories.is_empty()) {
         bail!(
             "{name} runs a later release than this wladm: run `wladm upgrade --all` of that release on {name}"

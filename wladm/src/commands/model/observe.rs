@@ -113,6 +113,9 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
         first_run: FirstRun::of(host)?,
         store_members: Some(host.cluster.store_members().map(|member| member.name.clone()).collect()),
         release: release_state(host, wanted)?,
+        unsupported: wanted
+            .and_then(|_| crate::releases::ensure_supported(host).err())
+            .map(|error| format!("{error:#}")),
         ..Member::default()
     })
 }

@@ -82,6 +82,8 @@ pub(crate) struct Member {
     /// Whether the wladm of the first 0.3.0 observed it, which sees and changes less.
     pub is_limited: bool,
     pub release: ReleaseState,
+    /// Why the applied release must not change its binaries, and how to continue.
+    pub unsupported: Option<String>,
     pub services: Vec<ServiceView>,
     pub certificates: Vec<HostCertificate>,
     /// Empty if the agent ran none. `wladm apply` receives only the gating ones.
@@ -203,7 +205,11 @@ impl Observed {
     /// Whether the host is skipped for a fault, and its Node is not Ready either, as after a failed join.
     pub(crate) fn is_broken(&self, name: &str) -> bool {
         let node = self.cluster.as_ref().and_then(|view| view.nodes.get(name));
-        matches!(self.hosts.get(name), Some(HostState::Skipped(_))) && node.is_none_or(|node| !node.is_ready)
+        let has_failed = matches!(
+            self.hosts.get(name),
+            Some(HostState::Skipped(failure)) if failure.reason != super::spec::UNSUPPORTED
+        );
+        has_failed && node.is_none_or(|node| !node.is_ready)
     }
 
     /// Whether `host` is to be removed, if only to return as a witness or a node.

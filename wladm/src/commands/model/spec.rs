@@ -10,10 +10,13 @@ use super::first_run::{self, FirstRun};
 use super::observed::{ClusterView, HostState, Member, Observed, ReleaseState};
 use super::{Change, Difference, Repair};
 use crate::config::ClusterConfig;
+use crate::terminal::excerpt;
 use crate::text::comma_separated;
 
 /// The reason for a host that trusts none of the leader's CAs.
 pub(crate) const OTHER_CLUSTER: &str = "OtherCluster";
+/// The reason for a host that the applied release must not change.
+pub(crate) const UNSUPPORTED: &str = "ReleaseUnsupported";
 const ONCE_ABSENT: &str = "run `wladm apply` once with `state: absent` for it";
 const ONCE_LOST: &str = "run `wladm apply` once with `state: lost` for it";
 
@@ -213,6 +216,10 @@ fn fixed_choice(host: &HostSpec, member: &Member) -> Option<Difference> {
     if member.release == ReleaseState::Newer {
         let remedy = "apply with that release, or run `wladm upgrade --all --rollback`";
         return Some(conflict("ReleaseNewer", "it runs a later release than these binaries", remedy));
+    }
+    if let Some(cause) = &member.unsupported {
+        let remedy = format!("do that, or to install the host anew, first {ONCE_ABSENT}");
+        return Some(conflict(UNSUPPORTED, excerpt(cause), remedy));
     }
     let needs_more = member.control_plane != host.has_store()
         || host.settings().witness

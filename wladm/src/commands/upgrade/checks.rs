@@ -4,11 +4,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
+use crate::commands::model::observed::ClusterView;
 use crate::node::host::Host;
 use crate::node::preflight;
 use crate::node::services;
+use crate::releases::skew::{self, Skew};
+use crate::text::comma_separated;
 
 /// Timeout for a binary to print its help.
 const HELP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,6 +21,25 @@ pub(super) fn binaries(host: &Host) -> Result<()> {
     let binaries = services::components(host).map(|component| host.binaries.binary(component));
     preflight::report(&binaries.filter_map(|binary| runs(&binary, &[]).err()).collect())?;
     preflight::report(&preflight::binaries(host, crate::commands::support::redact))
+}
+
+/// Fails if the upgrade of the observer, a control plane that runs `running`, would leave another host too far behind.
+/// `force` accepts only the nodes that report no release, which may be none of wladm's.
+pub(super) fn other_hosts(view: &ClusterView, running: &[u64], force: bool) -> Result<()> {
+    let others = || view.releases().filter(|(name, _)| *name != view.observer);
+    skew::ensure_none_too_old(others())?;
+
+    if force || Skew::of(running) != Skew::Adjacent {
+        return Ok(());
+    }
+    let silent = comma_separated(others().filter(|(_, version)| version.is_empty()).map(|(name, _)| name));
+    ensure!(
+        silent.is_empty(),
+        "no release is known for {silent}, which may be too old: run `wladm status` there, and upgrade it to {} or \
+         remove it. For a node that wladm did not install, use --force",
+        skew::dotted(running)
+    );
+    Ok(())
 }
 
 /// Whether `binary ARGUMENTS --help` succeeds; the error is a preflight problem.
@@ -36,4 +58,39 @@ pub(super) fn runs(binary: &Path, arguments: &[&str]) -> Result<(), String> {
     }
     let _ = child.kill().and_then(|()| child.wait());
     Err(problem("--help does not exit".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::model::observed::NodeView;
+    use crate::health::host_report::HostReport;
+
+    #[test]
+    fn force_accepts_a_silent_node_and_no_older_one() {
+        // Releases count from this one.
+        for (node, reported, running, force, expected) in [
+            ("w1", Some(-1), -1, false, "accepted"),
+            ("w1", Some(-2), -1, false, "too old"),
+            ("w1", Some(-2), -1, true, "too old"),
+            ("w1", Some(-2), 0, true, "too old"),
+            ("w1", Some(3), -1, false, "accepted"),
+            ("w1", None, -1, false, "no release is known for w1"),
+            ("w1", None, -1, true, "accepted"),
+            ("w1", None, 0, false, "accepted"),
+            // The observer's Node may be that of a restored archive.
+            ("cp1", Some(-2), -1, false, "accepted"),
+        ] {
+            let report = reported.map(|offset| HostReport {
+                release: skew::dotted(&skew::minor_release(offset)),
+                configured: true,
+            });
+            let nodes = [(node.to_owned(), NodeView { report, ..NodeView::default() })].into();
+            let view = ClusterView { observer: "cp1".to_owned(), nodes, ..ClusterView::default() };
+
+            let result = other_hosts(&view, &skew::minor_release(running), force);
+            let found = result.map_or_else(|error| error.to_string(), |()| "accepted".to_owned());
+            assert!(found.contains(expected), "{node} {reported:?} {running} {force}: {found}");
+        }
+    }
 }

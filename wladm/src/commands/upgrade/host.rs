@@ -56,6 +56,15 @@ impl Upgrade {
             let name = &self.host.machine.name;
             return Ok(format!("Nothing to do: {name} runs the binaries of {}.", source.display()));
         }
+
+        // A worker sees no other host, and follows the control planes.
+        if self.host.machine.control_plane {
+            self.progress.show("Checking the other hosts' releases");
+            let view = observe::cluster(&self.host).await;
+            checks::other_hosts(&view, &crate::releases::version_of(&self.host.wladm), self.options.force)
+                .context("nothing was changed")?;
+        }
+
         let supervised = SupervisedServices { supervisor: self.host.supervisor, restarts_runtime: false };
         Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
             .prepare(&from.services, &binaries)

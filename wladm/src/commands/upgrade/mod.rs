@@ -24,7 +24,7 @@ use crate::node::host::Host;
 use crate::node::{self, release};
 use crate::operation::{self, Scope};
 use crate::progress::Timeout;
-use crate::releases::{ensure_can_roll_back, ensure_reads_config};
+use crate::releases::{self, ensure_can_roll_back};
 use crate::suggestion::suggest;
 
 const PACKAGED_WLADM: &str = "/usr/bin/wladm";
@@ -73,6 +73,9 @@ impl Options {
 /// Runs `wladm upgrade`.
 pub async fn run(args: UpgradeArgs) -> Result<()> {
     node::preflight::ensure_root()?;
+    // Before the lock, which writes to the cluster.
+    releases::ensure_supported(&Host::open()?).context("nothing was changed")?;
+
     let Options { timeout, no_backup, .. } = args.options;
     if args.fleet.all && args.rollback {
         ensure!(!args.options.force, "--all --rollback takes no --force: run that on each host");
@@ -89,7 +92,7 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
         ensure_no_newer_package()?;
     }
     for directory in args.from.iter().filter(|_| !args.handed_over) {
-        ensure_reads_config(&Host::open()?, &directory.join("wladm"))?;
+        releases::ensure_can_run(&Host::open()?, &directory.join("wladm"))?;
     }
     if args.fleet.all {
         let _operation = operation::lock(Scope::Cluster, timeout).await?;
@@ -106,7 +109,7 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     }
 
     // Only after the hand-over, which replaces this process.
-    let is_recovery = args.rollback || args.options.force || crate::releases::is_pending(&Host::open()?)?;
+    let is_recovery = args.rollback || args.options.force || releases::is_pending(&Host::open()?)?;
     let _operation =
         operation::lock(if is_recovery { Scope::Recovery } else { Scope::Cluster }, timeout).await?;
     let _lock = node::lock()?;
@@ -128,12 +131,11 @@ fn ensure_no_implicit_downgrade(args: &UpgradeArgs) -> Result<()> {
     }
 
     // An upgrade is also the repair of a wladm that does not run.
-    let running =
-        crate::command::run(&Host::open()?.wladm.to_string_lossy(), &["--version"]).unwrap_or_default();
+    let running = releases::version_of(&Host::open()?.wladm);
     ensure!(
-        release::version(&running) <= release::version(env!("CARGO_PKG_VERSION")),
-        "this host runs {}, which is later than this wladm. To undo its last upgrade, run `wladm upgrade --rollback` here",
-        running.trim()
+        running <= release::version(env!("CARGO_PKG_VERSION")),
+        "this host runs wladm {}, which is later than this wladm. To undo its last upgrade, run `wladm upgrade --rollback` here",
+        releases::skew::dotted(&running)
     );
     Ok(())
 }
