@@ -35,6 +35,7 @@ mod preflight;
 mod provider;
 mod registry;
 mod setup;
+mod skew;
 mod state;
 mod status;
 mod subnet;
@@ -212,7 +213,12 @@ pub fn run(args: LabArgs) -> Result<()> {
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
     }
     match args.command {
-        LabCommand::Up(up) => up::run(&directory, &args.name, &up),
+        LabCommand::Up(up) => {
+            if let Some(lab) = Lab::find(&directory)? {
+                skew::leave_old_release(lab, up.bin_dir.as_deref())?;
+            }
+            up::run(&directory, &args.name, &up)
+        }
         LabCommand::Upgrade(upgrade) => upgrade::run(Lab::open(&directory)?, &upgrade),
         LabCommand::Stop => {
             down::stop(&Lab::open(&directory)?)?;
@@ -223,6 +229,7 @@ pub fn run(args: LabArgs) -> Result<()> {
             Ok(())
         }
         LabCommand::Start(Timeout { timeout }) => {
+            skew::leave_old_release(Lab::open(&directory)?, None)?;
             let bin_dir = Some(Lab::open(&directory)?.binaries.directory);
             up::run(&directory, &args.name, &up::UpArgs { bin_dir, timeout, ..Default::default() })
         }
@@ -254,7 +261,10 @@ fn start_logging() {
 fn on_node(lab: &Lab, command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::Stop { node } => machine::stop(lab, &lab.machine(&node)?.name),
-        NodeCommand::Start { node } => machine::start(lab, &lab.machine(&node)?.name),
+        NodeCommand::Start { node } => {
+            skew::ensure_not_too_old(lab)?;
+            machine::start(lab, &lab.machine(&node)?.name)
+        }
         NodeCommand::Wipe { node } => {
             machine::stop(lab, &lab.machine(&node)?.name)?;
             Ok(process::remove_tree(&lab.machine_directory(&node))?)

@@ -13,7 +13,7 @@ use deploy::machine::Machine;
 use deploy::node::{Binaries, Host, release};
 
 use super::state::{Lab, Setup};
-use super::{machine, preflight, status};
+use super::{machine, preflight, skew, status};
 
 /// Flags of `lab upgrade`.
 #[derive(Args, Debug)]
@@ -32,6 +32,8 @@ pub(crate) fn run(lab: Lab, args: &UpgradeArgs) -> Result<()> {
         "this lab was created with --empty: run `{}` for each host",
         lab.suggest("exec NODE -- wladm upgrade")
     );
+    skew::ensure_can_upgrade(&lab.clone().without_transient())?;
+
     let directory = match &args.bin_dir {
         Some(path) => path.canonicalize().with_context(|| format!("--bin-dir {}", path.display()))?,
         None => release::installed()?,

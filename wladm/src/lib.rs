@@ -36,7 +36,7 @@ pub mod operation;
 mod orders;
 pub mod pki;
 pub mod progress;
-mod releases;
+pub mod releases;
 pub mod store;
 pub mod sudo;
 pub mod suggestion;

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use self::journal::Journal;
 use self::skew::Skew;
 use crate::node::host::Host;
+use crate::node::journal::JournalFile;
 use crate::node::release;
 
 /// Whether an upgrade of `host` has begun and not ended.
@@ -25,7 +26,7 @@ pub fn version_of(wladm: &Path) -> Vec<u64> {
 
 /// Fails if this wladm must not change the binaries of `host`: its release is out of reach, or the upgrade of another
 /// release is unfinished there.
-pub(crate) fn ensure_supported(host: &Host) -> Result<()> {
+pub fn ensure_supported(host: &Host) -> Result<()> {
     let name = &host.machine.name;
     let Some(pending) = Journal::open(host)?.pending else {
         return skew::ensure_supported(name, &version_of(&host.wladm));
@@ -39,6 +40,11 @@ pub(crate) fn ensure_supported(host: &Host) -> Result<()> {
         command!("{} upgrade", pending.to.wladm.display())
     );
     skew::ensure_supported(name, &version_of(&pending.from.wladm))
+}
+
+/// Forgets the previous release and any unfinished upgrade of a stopped host that gets other binaries at once.
+pub fn forget(host: &Host) -> Result<()> {
+    Journal::close(host)
 }
 
 /// Fails if `host` cannot go to the release of `wladm`, and says what is in the way.
@@ -93,7 +99,6 @@ mod tests {
 
     use super::journal::{Pending, Release};
     use super::*;
-    use crate::node::journal::JournalFile;
 
     /// A wladm that is `offset` minor releases from this one. `None` gives one that does not run.
     fn wladm(root: &Path, offset: Option<i64>) -> PathBuf {
