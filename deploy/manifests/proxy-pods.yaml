@@ -1,5 +1,5 @@
-# Lets windlass-proxy read whole Pods. Needed only while a proxy or an API server lacks the reduced view that
-# proxy.yaml grants: upstream's API server, or an earlier release of either.
+# Lets windlass-proxy read whole Pods. Needed only with upstream's API server, which lacks the reduced view that
+# proxy.yaml grants. wladm deletes a binding of this name from its clusters.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -37,8 +37,8 @@ const PROVIDER_PORT: u16 = 8086;
 const LOAD_BALANCER_RANGE: [u8; 2] = [200, 250];
 /// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
 /// and each node's host state. Version 3 added `autoscaling`, version 4 `ports`, `volumes` and `registry`, version 5
-/// UDP ports, and version 6 IPv6 and new fields in `config`. A lab is written in the oldest version that holds its
-/// settings, so that an earlier release can take it back.
+/// UDP ports, and version 6 IPv6. A lab is written in the oldest version that holds its settings, so that the
+/// previous release can take it back.
 const FORMAT: Format = Format { name: "lab state", version: 6 };
 
 /// The state of a lab, in `lab.json`.
@@ -267,7 +267,6 @@ impl Lab {
     pub(crate) fn save(&self) -> Result<()> {
         let version = match self.autoscaling {
             _ if !self.ip_families.is_default() => 6,
-            _ if self.config.as_ref().is_some_and(ClusterConfig::has_new_fields) => 6,
             _ if self.ports.iter().any(|port| port.protocol == Protocol::Udp) => 5,
             _ if self.published().next().is_some() || !self.volumes.is_empty() => 4,
             Some(_) => 3,
@@ -467,21 +466,6 @@ mod tests {
             let parse = |text: &str| text.parse::<serde_json::Value>().unwrap();
             assert_eq!(parse(&fs::read_to_string(&path).unwrap()), parse(stored));
         }
-    }
-
-    #[test]
-    fn a_new_configuration_field_is_kept_in_a_version_that_earlier_releases_reject() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut config = ClusterConfig::default();
-        config.pod_mtu = Some(1300);
-        Lab { directory: directory.path().to_owned(), config: Some(config), ..Lab::example() }
-            .save()
-            .unwrap();
-
-        let stored: serde_json::Value =
-            serde_json::from_slice(&fs::read(directory.path().join("lab.json")).unwrap()).unwrap();
-        assert_eq!(stored["version"], 6);
-        assert_eq!(Lab::open(directory.path()).unwrap().cluster_config().pod_mtu, Some(1300));
     }
 
     #[test]

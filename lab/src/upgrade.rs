@@ -1,16 +1,12 @@
 //! `wladm lab upgrade`: upgrades the nodes one at a time, control planes first.
 
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::Client;
-use client::kubeconfig::Kubeconfig;
-use deploy::cluster::previous_release;
-use deploy::commands::upgrade::{Options, first_release};
+use deploy::commands::upgrade::Options;
 use deploy::machine::Machine;
-use deploy::node::{Binaries, Host, release};
+use deploy::node::{Binaries, release};
 
 use super::state::{Lab, Setup};
 use super::{machine, preflight, skew, status};
@@ -68,12 +64,6 @@ fn upgrade_all(lab: &Lab, binaries: Binaries, options: Options) -> Result<()> {
     }
     let lab = Lab { binaries, ..Lab::open(&lab.directory)? };
     lab.save()?;
-    if !lab.binaries.proxy_reads_whole_pods() {
-        // An upgrade to earlier binaries grants it again.
-        let config = Kubeconfig::read(&lab.own_kubeconfig())?.config(None)?;
-        deploy::block_on(async { previous_release::revoke_proxy(&Client::new(&config)?).await })
-            .unwrap_or_else(|error| eprintln!("The nodes may still list all Pods: {error:#}"));
-    }
     println!("The lab {:?} runs the binaries in {}.", lab.name, lab.binaries.directory.display());
     Ok(())
 }
@@ -104,48 +94,9 @@ fn ensure_all_run(lab: &Lab, new: &Binaries) -> Result<()> {
 
 fn upgrade_node(lab: &Lab, machine: &Machine, new: &Binaries, options: Options) -> Result<()> {
     let name = &machine.name;
-    if lab.setup == Setup::Direct && Host::find(&lab.root(name))?.is_none() {
-        return upgrade_first_release(lab, machine, new, options);
-    }
     let mut command = machine::lab_command(lab)?;
     command.args(["exec", name, "--"]).arg(std::env::current_exe()?);
     command.args(["upgrade", "--from"]).arg(&new.directory).args(options.flags());
     ensure!(command.status()?.success(), "{name} was not upgraded");
     Ok(())
-}
-
-/// Upgrades a node that the first release booted. It has no host state until its next boot, so a temporary one is made
-/// in a scratch directory.
-fn upgrade_first_release(lab: &Lab, machine: &Machine, new: &Binaries, options: Options) -> Result<()> {
-    let (name, directory) = (&machine.name, lab.machine_directory(&machine.name));
-    let init = machine::init_of(lab, name).with_context(|| format!("{name} has stopped"))?.pid;
-    let scratch = directory.join("upgrade");
-    let host = super::disk::install(lab, machine, scratch.clone())?;
-    keep_backups_on_node(&host, &lab.root(name))?;
-    let outside = |service: &str| {
-        let node = status::machine_statuses(lab).into_iter().find(|one| one.name == *name)?;
-        node.services.into_iter().find(|one| one.name == service)?.pid
-    };
-    let node = first_release::Node {
-        init,
-        record: directory.join("binaries.json"),
-        root: lab.root(name),
-        reports: &|| machine::reports(lab, name, init),
-        process: &outside,
-    };
-    let upgraded = first_release::upgrade(&node, host, new, options);
-    process::remove_tree(&scratch)?;
-    println!("{}", upgraded?);
-    Ok(())
-}
-
-/// Links the backup directory of `host` to that on the node's disk `root`.
-fn keep_backups_on_node(host: &Host, root: &Path) -> Result<()> {
-    let directory = &host.cluster.config.backup.directory;
-    let (link, target) =
-        (host.path(directory), std::path::absolute(root.join(directory.strip_prefix("/")?))?);
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&target)?;
-    std::fs::create_dir_all(link.parent().context("a directory has a parent")?)?;
-    deploy::files::remove(&link)?;
-    Ok(std::os::unix::fs::symlink(target, link)?)
 }

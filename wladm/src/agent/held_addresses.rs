@@ -68,8 +68,6 @@ impl Holdings {
 enum ProxySubnets {
     /// The proxy has not run since the host booted.
     Unknown,
-    /// The proxy is of 0.4.0 or earlier.
-    Unsupported,
     /// Separated by spaces.
     Listed(String),
 }
@@ -78,13 +76,12 @@ impl ProxySubnets {
     fn read(directory: &Path) -> Self {
         #[derive(Deserialize)]
         struct State {
-            subnets: Option<Vec<String>>,
+            subnets: Vec<String>,
         }
 
         let bytes = std::fs::read(directory.join(PROXY_STATE_FILE)).unwrap_or_default();
         match serde_json::from_slice(&bytes) {
-            Ok(State { subnets: Some(subnets) }) => Self::Listed(subnets.join(" ")),
-            Ok(State { subnets: None }) => Self::Unsupported,
+            Ok(State { subnets }) => Self::Listed(subnets.join(" ")),
             Err(_) => Self::Unknown,
         }
     }
@@ -172,7 +169,6 @@ fn annotation(addresses: &str, subnets: &ProxySubnets, present: Option<&str>) ->
     let subnets = match subnets {
         ProxySubnets::Listed(subnets) => Some(subnets.as_str()),
         ProxySubnets::Unknown => present.and_then(published_subnets),
-        ProxySubnets::Unsupported => None,
     };
     match subnets {
         Some(subnets) if addresses.is_empty() => format!("{SUBNETS}{subnets}"),
@@ -211,7 +207,6 @@ mod tests {
         assert_eq!(published(), "192.0.2.200,subnets=10.0.0.0/8", "after a reboot");
 
         for (state, expected) in [
-            (r#"{"node":"192.0.2.1","ranks":{}}"#, "192.0.2.200"),
             (r#"{"node":"192.0.2.1","ranks":{},"subnets":[]}"#, "192.0.2.200,subnets="),
             (
                 r#"{"ranks":{},"subnets":["192.0.2.0/24","fd00::/64"]}"#,

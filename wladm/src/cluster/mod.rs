@@ -9,9 +9,9 @@ pub(crate) mod eviction;
 pub(crate) mod generations;
 pub(crate) mod info;
 pub mod ingress;
-pub mod previous_release;
 pub mod record;
 pub mod reserved;
+mod retired_bindings;
 pub(crate) mod revocations;
 pub(crate) mod served_release;
 pub mod shared_keys;
@@ -47,16 +47,11 @@ const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Applies the objects that every Windlass cluster has. Idempotent.
 pub async fn apply_builtins(client: &Client, config: &ClusterConfig) -> Result<()> {
     let autoscaler = config.extra_flag(Component::Scheduler, "cloud-provider").map(|_| NODE_AUTOSCALER);
-    previous_release::preserve(client).await?;
     for manifest in MANIFESTS.into_iter().chain(autoscaler) {
         apply_manifest(client, manifest).await?;
     }
     bind_admins(client, config).await?;
-    if config.is_hardened() {
-        // No binary of an earlier release runs with this profile.
-        previous_release::revoke_proxy(client).await?;
-        previous_release::revoke_record(client).await?;
-    }
+    retired_bindings::delete_all(client).await?;
     storage_class::reconcile(client, config).await?;
     ingress::reconcile(client, config).await?;
     ingress::reconcile_acme(client, config).await?;

@@ -21,7 +21,7 @@ use crate::machine::{API_PORT, Machine};
 pub(crate) const NAME: &str = "windlass-cluster";
 /// The Secret with the part of the record that a join token may read.
 const FOR_TOKENS: &str = "windlass-join";
-/// The format in the Secret and in each host's copy. Version 2 has configuration fields that came after 0.4.0.
+/// The format in the Secret and in each host's copy. Version 2 only added fields, so version 1 is read as it is.
 pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 2 };
 const ENTRY: &str = "cluster.json";
 
@@ -53,17 +53,9 @@ impl ClusterRecord {
         Self::from_data(&read_secret(client, NAME).await?)
     }
 
-    /// Reads the record with a join token, or the copy without registries where tokens may read only that.
+    /// Reads the copy that a join token may read, which lacks the registries.
     pub(crate) async fn fetch_with_token(client: &Client) -> Result<Self> {
-        Self::fetch_readable(async |name| read_secret(client, name).await).await
-    }
-
-    /// The record comes first: control planes that were rolled back to an earlier release no longer update the copy.
-    async fn fetch_readable(read: impl AsyncFn(&'static str) -> Result<Data, client::Error>) -> Result<Self> {
-        match read(NAME).await {
-            Err(error) if error.code() == Some(403) => Self::from_data(&read(FOR_TOKENS).await?),
-            data => Self::from_data(&data?),
-        }
+        Self::from_data(&read_secret(client, FOR_TOKENS).await?)
     }
 
     /// Brings the copy that join tokens read up to date.
@@ -92,10 +84,8 @@ impl ClusterRecord {
         copy
     }
 
-    /// Serializes the record in the oldest version that holds it. An earlier release would take a new field for damage.
     pub(crate) fn encode(&self) -> Result<String> {
-        let version = if self.config.has_new_fields() { FORMAT.version } else { 1 };
-        Format { version, ..FORMAT }.encode(self)
+        FORMAT.encode(self)
     }
 
     /// Decodes and validates the record in a Secret's entries.
@@ -212,42 +202,15 @@ pub(crate) fn named(name: &str) -> ObjectMeta {
 mod tests {
     use super::*;
 
-    fn named_cluster(name: &str) -> Data {
-        let cluster = ClusterRecord {
-            config: ClusterConfig { name: name.to_owned(), ..ClusterConfig::default() },
-            ..ClusterRecord::default()
-        };
-        [(ENTRY.to_owned(), ByteString(cluster.encode().unwrap().into()))].into()
-    }
-
     #[test]
-    fn a_record_of_0_4_0_keeps_its_version_until_it_gains_a_field() {
+    fn a_record_of_version_1_opens_whole() {
         let stored = include_str!("../../testdata/cluster-record-v1.json");
         let record =
             ClusterRecord::from_data(&[(ENTRY.to_owned(), ByteString(stored.into()))].into()).unwrap();
-        assert_eq!(record.encode().unwrap(), stored);
 
-        let mut extended = record;
-        extended.config.pod_mtu = Some(1400);
-        let json = extended.encode().unwrap();
-        let earlier = Format { version: 1, ..FORMAT }.decode::<ClusterRecord>(json.as_bytes(), "the record");
-        assert!(earlier.unwrap_err().to_string().contains("version 2 is newer"));
-        assert_eq!(FORMAT.decode::<ClusterRecord>(json.as_bytes(), "the record").unwrap(), extended);
-    }
-
-    #[tokio::test]
-    async fn a_token_reads_the_copy_only_if_the_record_is_forbidden() {
-        for (code, expected) in [(None, Some("record")), (Some(403), Some("copy")), (Some(401), None)] {
-            let read = async |name| match (name, code) {
-                (NAME, None) => Ok(named_cluster("record")),
-                (NAME, Some(code)) => Err(client::Error::Api(
-                    api::decode::from_value(&serde_json::json!({ "code": code })).unwrap(),
-                )),
-                _ => Ok(named_cluster("copy")),
-            };
-            let name = ClusterRecord::fetch_readable(read).await.ok().map(|cluster| cluster.config.name);
-            assert_eq!(name.as_deref(), expected);
-        }
+        let mut expected: serde_json::Value = stored.parse().unwrap();
+        expected["version"] = 2.into();
+        assert_eq!(record.encode().unwrap().parse::<serde_json::Value>().unwrap(), expected);
     }
 
     #[test]

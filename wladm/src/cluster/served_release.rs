@@ -12,8 +12,6 @@ use crate::config::kubernetes_version::KubernetesVersion;
 
 /// How long before a release's end of life `wladm status` begins to warn.
 const WARNING_DAYS: i32 = 90;
-/// The first release of Windlass that serves more than 1.36.
-const FIRST_WITH_SETTING: [u64; 3] = [0, 5, 0];
 
 /// The last raise of a cluster's release.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,17 +33,6 @@ impl ClusterRecord {
         );
         new.validate_release_flags()?;
         new.validate_change(&self.config)
-    }
-
-    /// Fails if the cluster could not run on `windlass`, an earlier release of Windlass.
-    pub(crate) fn ensure_served_by(&self, windlass: &[u64]) -> Result<()> {
-        ensure!(
-            self.config.release() == Release::DEFAULT || *windlass >= FIRST_WITH_SETTING[..],
-            "that release cannot serve Kubernetes {}, so nothing was changed. {}",
-            self.config.release(),
-            self.way_back()
-        );
-        self.config.ensure_readable_by(windlass)
     }
 
     /// Says how the cluster can return to an earlier Kubernetes release.
@@ -99,20 +86,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_release_and_a_rollback_are_rejected_with_the_backups_name() {
+    fn a_lower_release_is_rejected_with_the_backups_name() {
         let before = ClusterRecord::default();
         let after = raised();
         before.validate_change(&after.config).unwrap();
-        before.ensure_served_by(&[0, 4, 0]).unwrap();
-        after.ensure_served_by(&[0, 5, 0]).unwrap();
 
-        for result in [after.validate_change(&before.config), after.ensure_served_by(&[0, 4, 0])] {
-            let error = result.unwrap_err().to_string();
-            assert!(
-                error.contains("returns to 1.36") && error.ends_with("/backups/a.backup on cp1"),
-                "{error}"
-            );
-        }
+        let error = after.validate_change(&before.config).unwrap_err().to_string();
+        assert!(error.contains("returns to 1.36") && error.ends_with("/backups/a.backup on cp1"), "{error}");
     }
 
     #[test]

@@ -330,11 +330,6 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
             own.name,
             remove = command!("wladm node remove {}", own.name)
         );
-        if host.settings.witness {
-            // A control plane that has just joined has yet to report.
-            let have_reported = async || ensure_witnesses_are_known(host).await;
-            progress.until("Waiting for the control planes' reports", have_reported).await?;
-        }
         let mut joined = host.cluster.clone();
         joined.control_planes.push(own.clone());
         crate::agent::certs::check_reservable(&host.connect().await?, &host.cluster, &joined).await?;
@@ -371,18 +366,4 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
     // A promoted worker's agent has yet to start in its new role, together with the scheduler.
     let has_scheduler = host.supervisor.observe()?.iter().any(|one| one.name == Component::Scheduler.name());
     host.supervisor.retain(|name| has_scheduler || name != services::AGENT)
-}
-
-/// The first 0.3.0, whose agents publish no report, would drop a witness from the record.
-async fn ensure_witnesses_are_known(host: &Host) -> Result<()> {
-    let nodes = host.connect().await?.api::<Node>();
-    for machine in &host.cluster.control_planes {
-        let node = nodes.get(&Key::new("", &machine.name)).await?;
-        ensure!(
-            node.as_ref().and_then(HostReport::read).is_some(),
-            "{} has not reported: start it or, if it runs a release without witnesses, upgrade it first",
-            machine.name
-        );
-    }
-    Ok(())
 }

@@ -9,13 +9,12 @@ use serde_json::{Value, json};
 use super::model::observed::{ClusterView, ControlPlaneView, HostState, Member, Observed};
 use super::model::slow_disks::Syncs;
 use super::model::{self, Difference, Repair, Severity, bullets, observe};
-use crate::cluster::previous_release;
 use crate::health::{Outcome, Scope};
 use crate::machine::Machine;
 use crate::node::host::Host;
 use crate::node::{ingress, preflight, services};
 use crate::store::history::exchange;
-use crate::suggestion::{adapt, suggest};
+use crate::suggestion::adapt;
 
 /// Flags of `wladm status`.
 #[derive(Args, Debug)]
@@ -73,10 +72,6 @@ impl StatusArgs {
                 show_cluster(&member, &view);
                 if !member.settings.witness {
                     show_checks(&member, &checks);
-                }
-                if member.control_plane && faults.is_empty() {
-                    let reminder = previous_release::reminder(&host.connect().await?).await?;
-                    print!("{}", reminder.map(|text| format!("\n{}\n", adapt(&text))).unwrap_or_default());
                 }
                 drift.iter().for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
                 notes(&view).for_each(|note| eprintln!("Note: {}", adapt(note)));
@@ -219,7 +214,7 @@ fn show_cluster(member: &Member, view: &ClusterView) {
 
 fn show_checks(member: &Member, checks: &[(&str, &Outcome)]) {
     if member.checks.is_empty() {
-        suggest!("\nThe agent ran no checks. If it is of an earlier release, see `wladm upgrade`.");
+        println!("\nThe agent ran no checks.");
     } else {
         println!("\n{:<24}{:<18}DETAIL", "CHECK", "RESULT");
     }

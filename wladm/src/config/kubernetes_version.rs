@@ -1,7 +1,7 @@
 //! `kubernetesVersion`: the Kubernetes release that a cluster serves.
 //!
 //! In a user's file, an absent field means the cluster's present release, or the latest for a new cluster. In a stored
-//! configuration it means 1.36, which release 0.4.0 must still be able to read.
+//! configuration it means 1.36, as in the data of every release that had no such field.
 
 use anyhow::{Result, ensure};
 use api::Release;
@@ -96,7 +96,6 @@ mod tests {
             config.default_release(running);
 
             assert_eq!(serde_json::json!(config)["kubernetesVersion"].as_str(), expected, "{fields}");
-            assert_eq!(config.has_new_fields(), expected.is_some());
         }
     }
 

@@ -33,16 +33,6 @@ impl HostReport {
         serde_json::from_str(text).ok()
     }
 
-    /// Removes the annotation if `host` has returned to a release whose agent does not update it.
-    pub(crate) async fn withdraw(host: &Host) -> Result<()> {
-        if crate::node::help_lacks(&host.wladm, &["status", "--help"], "--output") {
-            let patch = json!({ "metadata": { "annotations": { ANNOTATION: null } } });
-            let nodes = host.connect().await?.api::<Node>();
-            bounded(nodes.patch(&client::Key::new("", &host.machine.name), PatchKind::Merge, &patch)).await?;
-        }
-        Ok(())
-    }
-
     /// Updates the annotation of this host's `node`, if it differs.
     pub(crate) async fn publish(client: &Client, node: &Node) -> Result<()> {
         let report = Self::current()?;

@@ -1,4 +1,4 @@
-//! A host's own connection to the API server, and the permissions that its binaries need there.
+//! A host's own connection to the API server.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,13 +7,11 @@ use anyhow::{Context, Result};
 use client::{Client, Credentials};
 
 use super::host::Host;
-use super::{Binaries, leaves};
+use super::leaves;
+use crate::cluster;
 use crate::cluster::connect::first_ready;
-use crate::cluster::{self, previous_release};
-use crate::config::{BuiltIn, Component};
 use crate::files;
 use crate::machine::{API_PORT, Machine};
-use crate::node::help_lacks;
 
 /// Timeout for a command to find a ready API server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,23 +67,8 @@ impl Host {
         self.cluster.control_planes.iter().flat_map(|one| self.endpoints_of(one, API_PORT)).collect()
     }
 
-    /// Applies wladm's manifests, and what this control plane needs beyond them if it runs an earlier release.
+    /// Applies wladm's manifests for this host's configuration.
     pub(crate) async fn apply_manifests(&self, client: &Client) -> Result<()> {
-        cluster::apply_builtins(client, &self.cluster.config).await?;
-        if help_lacks(&self.wladm, &["token", "create", "--help"], "--node") {
-            previous_release::grant_join(client).await?;
-        }
-        if self.cluster.config.has(BuiltIn::Proxy) && self.binaries.proxy_reads_whole_pods() {
-            previous_release::grant_proxy(client).await?;
-        }
-        Ok(())
-    }
-}
-
-impl Binaries {
-    /// Whether the proxy is of a release that must list whole Pods.
-    pub fn proxy_reads_whole_pods(&self) -> bool {
-        // The flag came with the reduced view of Pods.
-        help_lacks(&self.binary(Component::Proxy), &["--help"], "--reserved-node-ports")
+        cluster::apply_builtins(client, &self.cluster.config).await
     }
 }

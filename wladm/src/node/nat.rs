@@ -38,7 +38,7 @@ pub(crate) struct Observation {
     control_plane: String,
     source: IpAddr,
     target: IpAddr,
-    /// The source as the API server saw it. Release 0.4.0 does not say.
+    /// The source as the API server saw it. Upstream's does not say.
     seen: Option<IpAddr>,
     /// Whether `target` is the control plane's `publicAddress`, because nothing responded at its own.
     is_detour: bool,
@@ -184,7 +184,7 @@ mod tests {
             ("198.51.100.2 203.0.113.7 198.51.100.2", true, "observed"),
             ("192.168.1.2 203.0.113.7", true, "observed"),
             ("192.168.1.2 203.0.113.7 192.168.1.2", false, "none"),
-            // Release 0.4.0.
+            // Upstream's API server.
             ("192.168.1.2 203.0.113.7", false, "suspected"),
             ("100.127.0.2 203.0.113.7", false, "suspected"),
             ("fd00::2 2001:db8::7", false, "suspected"),

@@ -30,7 +30,6 @@ pub(super) struct HostApi {
 }
 
 struct Access {
-    name: String,
     may_write: bool,
     has_peers: bool,
     servers: Vec<SocketAddr>,
@@ -75,10 +74,6 @@ impl LeaseApi for HostApi {
         Ok(written)
     }
 
-    fn host(&self) -> &str {
-        self.access.as_ref().map_or("", |access| &access.name)
-    }
-
     fn has_rivals(&self) -> bool {
         self.access.as_ref().is_some_and(|access| access.may_write && access.has_peers)
     }
@@ -116,7 +111,6 @@ impl Access {
         };
 
         Ok(Self {
-            name: host.machine.name.clone(),
             may_write: host.machine.control_plane,
             has_peers: host.cluster.store_members().any(|member| member.name != host.machine.name),
             servers: host.api_servers(),

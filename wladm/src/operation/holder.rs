@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use nix::unistd::{Uid, User, gethostname, getppid};
+use nix::unistd::{Uid, User, gethostname};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -70,11 +70,4 @@ impl fmt::Display for Holder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:.MAX_DESCRIPTION_CHARS$}", crate::terminal::excerpt(&self.description))
     }
-}
-
-/// Whether `wladm execute-order` started this process. That of 0.3.0 passes no holder on, so its child would wait for
-/// the very command that gave the order.
-pub(super) fn is_child_of_order() -> bool {
-    let line = std::fs::read_to_string(format!("/proc/{}/cmdline", getppid())).unwrap_or_default();
-    line.split('\0').nth(1) == Some("execute-order")
 }

@@ -2,13 +2,10 @@
 //!
 //! A claim lapses when a candidate has watched it stay the same for [`DURATION`]. No clocks are compared, and the time
 //! without an API, in which no holder could renew, does not count.
-//!
-//! The Lease's `spec` belongs to the `wladm upgrade` of 0.3.0 and earlier, which may run as a step of the holder.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,9 +26,6 @@ pub(super) trait LeaseApi {
     async fn read(&mut self) -> Result<Lease>;
 
     async fn write(&mut self, lease: &Lease) -> Result<Written>;
-
-    /// This host's name.
-    fn host(&self) -> &str;
 
     /// Whether this host and another one may both write the Lease.
     fn has_rivals(&self) -> bool;
@@ -127,13 +121,10 @@ impl Candidate {
                 Some(own) if own.holder == self.holder && own.is_finished => return Ok(Standing::Clear),
                 Some(own) if own.holder == self.holder => own.renewals.wrapping_add(1),
                 Some(other) if self.has_held => return Ok(Standing::Busy(other.holder.to_string())),
-                other => {
-                    let obstacle = other.and_then(|claim| self.watch(claim));
-                    match obstacle.or_else(|| earlier_upgrade(&lease, api.host(), Timestamp::now())) {
-                        Some(standing) => return Ok(standing),
-                        None => 0,
-                    }
-                }
+                other => match other.and_then(|claim| self.watch(claim)) {
+                    Some(standing) => return Ok(standing),
+                    None => 0,
+                },
             };
 
             let claim = Claim { holder: self.holder.clone(), renewals, is_finished: false };
@@ -183,14 +174,4 @@ impl Claim {
             .insert(ANNOTATION.to_owned(), FORMAT.encode(self)?);
         api.write(&lease).await
     }
-}
-
-/// The upgrade of another host than `own` by 0.3.0 or earlier, which renews too rarely to be watched.
-pub(super) fn earlier_upgrade(lease: &Lease, own: &str, now: Timestamp) -> Option<Standing> {
-    let spec = lease.spec.as_ref()?;
-    let host = spec.holder_identity.as_ref().filter(|host| *host != own)?;
-    let duration = SignedDuration::from_secs(spec.lease_duration_seconds?.into());
-    let until = spec.renew_time.as_ref()?.0.checked_add(duration).ok()?;
-
-    (until > now).then(|| Standing::Busy(format!("\"wladm upgrade\" on {host} (until {until:.0} at most)")))
 }

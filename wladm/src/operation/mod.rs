@@ -46,10 +46,10 @@ pub enum Scope {
 }
 
 /// This process's share of the lock, until it is dropped.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[must_use]
 pub struct Lock {
-    _file: Option<File>,
+    _file: File,
     renewal: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     /// Whether the operation ends with this process, which then frees the Lease.
     is_owner: bool,
@@ -75,11 +75,10 @@ pub async fn lock(scope: Scope, timeout: Timeout) -> Result<Lock> {
             let (file, candidate) = acquire_here(&holder, awaited, timeout).await?;
             Lock::renewing(file, candidate, OnLoss::Finish)
         }
-        None if holder::is_child_of_order() => Ok(Lock::default()),
         None => {
             let (file, candidate) = acquire_here(&Holder::of_this_command(), scope, timeout).await?;
             match scope {
-                Scope::Host => Ok(Lock { _file: Some(file), renewal: None, is_owner: false }),
+                Scope::Host => Ok(Lock { _file: file, renewal: None, is_owner: false }),
                 Scope::Cluster => Lock::renewing(file, candidate, OnLoss::Exit).map(Lock::into_owner),
                 Scope::Recovery => Lock::renewing(file, candidate, OnLoss::Finish).map(Lock::into_owner),
             }
@@ -152,7 +151,7 @@ impl Lock {
         };
 
         let thread = std::thread::Builder::new().spawn(move || runtime.block_on(renew))?;
-        Ok(Self { _file: Some(file), renewal: Some((release, thread)), is_owner: false })
+        Ok(Self { _file: file, renewal: Some((release, thread)), is_owner: false })
     }
 }
 

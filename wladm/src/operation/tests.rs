@@ -2,9 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use serde_json::json;
 
 use super::lease::{ANNOTATION, DURATION, Written};
 use super::*;
@@ -37,10 +35,6 @@ impl LeaseApi for &Server {
         stored.clone_from(lease);
         stored.metadata.resource_version.get_or_insert_default().push('1');
         Ok(Written::Stored)
-    }
-
-    fn host(&self) -> &str {
-        "cp1"
     }
 
     fn has_rivals(&self) -> bool {
@@ -150,16 +144,6 @@ async fn a_restored_or_damaged_claim_lapses() {
         sleep(DURATION).await;
         assert_eq!(candidate.attempt(&mut server).await.unwrap(), Standing::Clear);
     }
-}
-
-#[test]
-fn an_upgrade_of_an_earlier_release_holds_up_other_hosts_until_it_expires() {
-    let spec = json!({ "holderIdentity": "cp1", "leaseDurationSeconds": 100, "renewTime": "1970-01-01T00:00:00.000000Z" });
-    let lease = ::api::decode::from_value(&json!({ "spec": spec })).unwrap();
-    let waits =
-        |own, second| lease::earlier_upgrade(&lease, own, Timestamp::from_second(second).unwrap()).is_some();
-
-    assert_eq!([waits("cp1", 99), waits("cp2", 99), waits("cp2", 100)], [false, true, false]);
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) struct Order {
     /// The limit of each step, in seconds.
     pub timeout: u64,
     pub action: Action,
-    /// `None` from 0.3.0, for which the order itself is the lock.
+    /// `None` only in an order that 0.3.0 left behind.
     pub holder: Option<Holder>,
 }
 
@@ -106,11 +106,10 @@ impl State {
     }
 }
 
-/// Replaces the order of `coordinator`, or withdraws it.
-pub(crate) async fn publish(client: &Client, coordinator: &str, order: Option<&Order>) -> Result<()> {
+/// Replaces the order, or withdraws it.
+pub(crate) async fn publish(client: &Client, order: Option<&Order>) -> Result<()> {
     let replace = |data: &mut Data| {
         ensure!(!data.is_empty(), "the cluster's record is missing");
-        ensure_free(data, coordinator, Timestamp::now())?;
         match order {
             Some(order) => data.insert(ENTRY.to_owned(), ByteString(FORMAT.encode(order)?.into())),
             None => data.remove(ENTRY),
@@ -118,19 +117,6 @@ pub(crate) async fn publish(client: &Client, coordinator: &str, order: Option<&O
         Ok(())
     };
     record::update_secret(client, record::NAME, replace).await.map(drop)
-}
-
-/// Fails while another control plane than `own` has an order of 0.3.0 out.
-pub(crate) fn ensure_free(data: &Data, own: &str, now: Timestamp) -> Result<()> {
-    let Some(Order { coordinator, expires, holder: None, .. }) = Order::find(data, now)? else {
-        return Ok(());
-    };
-    ensure!(
-        coordinator == own,
-        "{coordinator} is changing all hosts: wait for it, or run its command again there if that was interrupted. \
-         Its order expires at {expires:.0}"
-    );
-    Ok(())
 }
 
 #[cfg(test)]
@@ -141,13 +127,6 @@ mod tests {
         let json = r#"{"version": 1, "id": "a", "coordinator": "cp1", "host": "w1",
             "expires": "1970-01-01T00:01:00Z", "timeout": 180, "action": "Ping"}"#;
         [(ENTRY.to_owned(), ByteString(json.into()))].into()
-    }
-
-    #[test]
-    fn an_order_excludes_other_coordinators_until_it_expires() {
-        let is_free =
-            |own, second| ensure_free(&version_1(), own, Timestamp::from_second(second).unwrap()).is_ok();
-        assert_eq!([is_free("cp1", 59), is_free("cp2", 59), is_free("cp2", 60)], [true, false, true]);
     }
 
     #[test]

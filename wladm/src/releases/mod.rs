@@ -1,7 +1,6 @@
 //! Which release a host runs and ran before, and whether it may return to that one.
 
 pub(crate) mod journal;
-mod sized_volumes;
 pub mod skew;
 
 use std::path::Path;
@@ -10,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use self::journal::Journal;
 use self::skew::Skew;
+use crate::config::new_fields::NEW_FIELDS;
 use crate::node::host::Host;
 use crate::node::journal::JournalFile;
 use crate::node::release;
@@ -62,10 +62,10 @@ pub(crate) fn ensure_can_run(host: &Host, wladm: &Path) -> Result<()> {
         skew::dotted(&version),
         env!("CARGO_PKG_VERSION")
     );
-    host.cluster.ensure_served_by(&version)
+    NEW_FIELDS.ensure_readable_by(&host.cluster.config, &version)
 }
 
-/// Fails if `host` has no release to return to, or has volumes that this release cannot mount.
+/// Fails if `host` has no release to return to, or must not run that release.
 pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
     let journal = Journal::open(host)?;
     let earlier = match journal.pending {
@@ -73,22 +73,7 @@ pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
         Some(pending) => pending.from,
         None => journal.previous.context("this host has no previous release to return to")?,
     };
-    ensure_can_run(host, &earlier.wladm)?;
-    anyhow::ensure!(
-        host.cluster.witnesses.is_empty()
-            || !crate::node::help_lacks(&earlier.wladm, &["join", "--help"], "--witness"),
-        "the previous release has no witnesses: first remove them with `wladm node remove`"
-    );
-    // The first 0.3.0 would leave a volume in the work directory for good.
-    for entry in host.volume_directory().read_dir().into_iter().flatten() {
-        let is_moving = entry?.file_name().to_string_lossy().starts_with(defaults::path::WORK_PREFIX);
-        anyhow::ensure!(
-            !is_moving,
-            "{} has the files of an unfinished move: see `wladm volume list`",
-            host.volume_directory().display()
-        );
-    }
-    sized_volumes::ensure_supported(host, &earlier.wladm)
+    ensure_can_run(host, &earlier.wladm)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
 use crate::cluster::discovery::MAX_CLOCK_SKEW;
 use crate::cluster::record::ClusterRecord;
-use crate::cluster::{previous_release, token};
+use crate::cluster::token;
 use crate::node::leaves::PROXY_USER;
 use crate::task::HostWatch;
 
@@ -98,7 +98,6 @@ impl Approver {
     /// Node lasts as long as its certificate.
     pub(super) async fn bind_claims(self) -> Result<()> {
         loop {
-            previous_release::revoke_approval(&self.client).await?;
             let (lifetime, mut delay) = (self.current.borrow().cluster.config.lifetime(), IDLE_INTERVAL);
             for pending in claims::list(&self.client, true).await? {
                 let (Some(mut claim), node) = claims::find(&self.client, &pending.node).await? else {
@@ -272,7 +271,7 @@ impl Approver {
             rules::unused(request, &nodes, &claims)?;
             rules::one_per_family(name, &unproved)?;
         }
-        possession::check(request, responses, cluster, previous_release::may_join(client).await?)?;
+        possession::check(request, responses, cluster)?;
         self.record_unproved(request, &unproved, cluster).await?;
         claim.addresses.extend(&request.addresses);
         claim.record_probes(responses);

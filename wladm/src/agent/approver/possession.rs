@@ -17,20 +17,14 @@ pub(super) fn is_certified(request: &Request, responses: &Responses, cluster: &C
 }
 
 /// Fails if another host has one of the addresses or, in a hardened cluster, if the requester was not reached there.
-/// `admits_previous_release` is set while hosts may join with a wladm that responds to no probe.
-pub(super) fn check(
-    request: &Request,
-    responses: &Responses,
-    cluster: &ClusterRecord,
-    admits_previous_release: bool,
-) -> Result<()> {
+pub(super) fn check(request: &Request, responses: &Responses, cluster: &ClusterRecord) -> Result<()> {
     let (node, is_certified) = (request.node()?, is_certified(request, responses, cluster));
     for (address, response) in responses {
         let cause = match response {
             Response::Certificate(der) if has_requested_key(request, der) => continue,
             _ if issued_to_requester(request, response, cluster).is_some() => continue,
             Response::Certificate(_) | Response::NoHandshake => "has another server",
-            Response::Refused if is_certified || admits_previous_release => continue,
+            Response::Refused if is_certified => continue,
             Response::Refused => "refuses connections",
             Response::Unreachable if is_certified || !cluster.config.is_hardened() => continue,
             Response::Unreachable => "is unreachable",

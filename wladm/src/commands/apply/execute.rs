@@ -131,7 +131,7 @@ impl<H: Hosts> Executor<'_, H> {
             return false;
         }
 
-        let after = self.hosts.view(step.leader, false).await;
+        let after = self.hosts.view(step.leader).await;
         after.is_ok_and(|view| view.error.is_none() && view.record.config == wanted)
     }
 
@@ -201,7 +201,6 @@ impl<H: Hosts> Executor<'_, H> {
                 let has_node =
                     self.observed.cluster.as_ref().is_some_and(|view| view.nodes.contains_key(&name));
                 if self.move_volumes && has_node && *change == Change::Remove {
-                    // Not a field of the request, which an earlier release would ignore.
                     let timeout = format!("--timeout={}", self.options.timeout.timeout);
                     self.hosts.wladm(leader, &["node", "drain", &name, &timeout]).await?;
                 }

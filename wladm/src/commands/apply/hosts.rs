@@ -16,7 +16,7 @@ pub(super) trait Hosts {
     async fn inspect(&self, host: &HostSpec) -> Result<HostState>;
 
     /// Asks the control plane `host` for the cluster.
-    async fn view(&self, host: &HostSpec, is_unfinished: bool) -> Result<ClusterView>;
+    async fn view(&self, host: &HostSpec) -> Result<ClusterView>;
 
     /// Fails unless the user agrees to the plan.
     async fn confirm(&self) -> Result<()>;

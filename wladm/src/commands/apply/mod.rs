@@ -14,7 +14,6 @@ mod phase;
 mod plan;
 mod precondition;
 mod reconcile;
-mod released;
 mod review;
 mod role;
 mod session;

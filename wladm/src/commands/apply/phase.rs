@@ -62,7 +62,6 @@ impl Phase {
             Change::Start => Self::StartServices(tier),
             Change::Forget => Self::ForgetLostHosts(tier),
             Change::Resume => Self::ResumeJoins(tier),
-            // Control planes of an earlier release may not know the token for one node.
             Change::Readmit => Self::Upgrade(Tier::Workers),
             Change::Upgrade => Self::Upgrade(tier),
             Change::Configure(_) => Self::Configure,

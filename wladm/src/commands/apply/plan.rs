@@ -10,6 +10,7 @@ use super::step::Step;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::observed::{ControlPlaneView, Observed, ReleaseState};
 use crate::commands::model::{Change, Difference, Repair, bullets, health, quorum, spec};
+use crate::config::new_fields::NEW_FIELDS;
 
 #[derive(Debug, Default)]
 pub(super) struct Plan<'a> {
@@ -143,23 +144,14 @@ impl Step<'_> {
 fn ensure_skipped_can_follow(file: &ClusterFile, observed: &Observed) -> Result<()> {
     let Some(view) = &observed.cluster else { return Ok(()) };
     let stored = &view.record.config;
-    let is_limited = observed.member(&view.observer).is_some_and(|one| one.is_limited);
-    let adds_addresses =
-        stored.public_addresses.is_empty() && !spec::config(file, observed).public_addresses.is_empty();
 
     // The other hosts are upgraded before this step.
     let is_skipped = |name: &str| file.host(name).is_none() || observed.is_unreachable(name);
-    file.config_beside(stored)
-        .ensure_hosts_can_read(stored, view.releases().filter(|(name, _)| is_skipped(name)))?;
+    let skipped = view.releases().filter(|(name, _)| is_skipped(name));
+    NEW_FIELDS.ensure_hosts_can_read(stored, &file.config_beside(stored), skipped)?;
 
-    for (name, node) in &view.nodes {
+    for name in view.nodes.keys() {
         let is_unlisted = file.host(name).is_none();
-        let may_be_older = !is_limited
-            && node.report.as_ref().is_none_or(|report| report.release != env!("CARGO_PKG_VERSION"));
-        ensure!(
-            !(may_be_older && (observed.is_unreachable(name) || is_unlisted && adds_addresses)),
-            "{name} is skipped, and may run a release that cannot read the new configuration: apply the file with that host"
-        );
         ensure!(
             !(is_unlisted && !view.has_store(name) && file.config.has_wireguard() != stored.has_wireguard()),
             "{name} would be cut off from the pod network: add it to the file"

@@ -159,9 +159,9 @@ pub(super) async fn observe(file: &ClusterFile, hosts: &impl Hosts, skipped: &Sk
     claims::discount(file, &mut observed);
 
     if let Some(leader) = spec::leader(file, &observed)
-        && let Some(member) = observed.member(&leader.name)
+        && observed.member(&leader.name).is_some()
     {
-        let view = hosts.view(leader, member.is_unfinished).await?;
+        let view = hosts.view(leader).await?;
         observed.kubeconfig = hosts.kubeconfig(&view.record).await;
         observed.cluster = Some(view);
     } else {

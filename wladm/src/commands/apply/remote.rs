@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
 use super::precondition::{self, Installation, Precondition};
-use super::{released, role, session, storage};
+use super::{role, session, storage};
 use crate::cluster::discovery;
 use crate::cluster::token::{Token, TokenKind};
 use crate::commands::model::first_run::FirstRun;
@@ -47,13 +47,11 @@ const INSTALL_SCRIPT: &str = include_str!("../../../../deploy/package/install.sh
 pub(super) struct Envelope {
     pub timeout: u64,
     pub request: Request,
-    /// False from the first 0.3.0, which expects the [`released`] responses and never ends a first run.
-    #[serde(default)]
+    /// Always true. The helper of 0.5 otherwise responds in an obsolete form.
     pub has_model: bool,
     /// The run, once it has the lock.
     pub holder: Option<Holder>,
     /// Whether the run has sent this host a [`Request::Lock`].
-    #[serde(default)]
     pub has_session: bool,
     pub installation: Option<Installation>,
 }
@@ -64,6 +62,7 @@ pub(super) enum Request {
     Inspect(Manifest),
     /// Responds with a `ClusterView`.
     InspectCluster {
+        /// Unused, but the helper of 0.5 requires it.
         is_unfinished: bool,
     },
     /// Responds with `Findings`.
@@ -137,15 +136,6 @@ pub(super) struct Invitation {
 }
 
 impl Request {
-    /// If it is a check, the first release whose helper knows it.
-    pub(super) fn guard_since(&self) -> Option<&'static str> {
-        match self {
-            Self::Ensure(Precondition::Idle) => Some("0.5.0"),
-            Self::Examine(_) | Self::FindData(_) | Self::Ensure(_) | Self::AwaitBudgets(_) => Some("0.4.0"),
-            _ => None,
-        }
-    }
-
     /// Whether it is part of making a plan, and so depends on none.
     pub(super) fn is_inspection(&self) -> bool {
         matches!(self, Self::Inspect(_) | Self::InspectCluster { .. } | Self::Examine(_) | Self::FindData(_))
@@ -158,7 +148,7 @@ pub async fn run() -> Result<()> {
     let (mut input, mut json) = (BufReader::new(tokio::io::stdin()), Vec::new());
     (&mut input).take(MAX_REQUEST_BYTES).read_until(0, &mut json).await?;
     let json = json.strip_suffix(&[0]).context("the request is incomplete")?;
-    let Envelope { timeout, request, has_model, holder, has_session, installation } =
+    let Envelope { timeout, request, holder, has_session, installation, .. } =
         FORMAT.decode(json, "the request of `wladm apply`")?;
     let timeout = Timeout { timeout };
     if let Request::Lock(holder) = &request {
@@ -179,29 +169,20 @@ pub async fn run() -> Result<()> {
 
     // A login script may have printed something without a newline.
     // Unescaped: `wladm apply` parses this JSON.
-    std::println!("\n{}", respond(request, has_model, input, timeout).await?);
+    std::println!("\n{}", respond(request, input, timeout).await?);
     Ok(())
 }
 
-async fn respond(
-    request: Request,
-    has_model: bool,
-    mut input: impl AsyncRead + Unpin,
-    timeout: Timeout,
-) -> Result<Value> {
+async fn respond(request: Request, mut input: impl AsyncRead + Unpin, timeout: Timeout) -> Result<Value> {
     let own = std::env::current_exe()?;
     match request {
         Request::Inspect(release) => {
             if let Some(host) = Host::find(Path::new("/"))? {
-                if !has_model {
-                    return Ok(released::encode_member(observe::installation(&host, Some(&release))?));
-                }
                 return Ok(json!(observe::member(&host, Some(&release)).await?));
             }
         }
-        Request::InspectCluster { is_unfinished } => {
-            let view = observe::cluster(&Host::open_control_plane()?).await;
-            return if has_model { Ok(json!(view)) } else { released::encode_view(view, is_unfinished) };
+        Request::InspectCluster { .. } => {
+            return Ok(json!(observe::cluster(&Host::open_control_plane()?).await));
         }
         Request::Examine(proposal) => return Ok(json!(proposal.examine()?)),
         Request::FindData(directories) => return Ok(json!(precondition::occupied(directories))),
@@ -232,14 +213,14 @@ async fn respond(
         }
         Request::Install { release, mut flags, mut config, invitation, implied_address, omits_ranges } => {
             // The run's next round moves the data to where the file has it.
-            if has_model && Host::find(Path::new("/"))?.is_none() {
+            if Host::find(Path::new("/"))?.is_none() {
                 let wanted = flags.iter().find_map(|flag| Some(flag.strip_prefix(DATA_DIR)?.into()));
                 flags.retain(|flag| !flag.starts_with(DATA_DIR));
                 flags.extend(
                     node::data_links::inherited(wanted).map(|path| format!("{DATA_DIR}{}", path.display())),
                 );
             }
-            if let Some(config) = config.as_mut().filter(|_| has_model) {
+            if let Some(config) = &mut config {
                 Installation::Nothing.ensure_is(Host::find(Path::new("/"))?.as_ref())?;
                 FirstRun::Open.save()?;
                 let own = crate::network::addresses()?;

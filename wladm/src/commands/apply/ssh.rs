@@ -12,23 +12,19 @@ use super::execute::in_parallel;
 use super::hosts::Hosts;
 use super::limits::Limits;
 use super::precondition::Installation;
-use super::released;
 use super::remote::{Envelope, FORMAT, Request};
 use super::session::Session;
 use super::shell::{Shell, Ssh, Unreachable};
-use crate::cluster::record::{self, ClusterRecord};
+use crate::cluster::record::ClusterRecord;
 use crate::commands::model::file::{ClusterFile, HostSpec, State};
 use crate::commands::model::kubeconfig::UserKubeconfig;
-use crate::commands::model::observed::{ClusterView, HostState};
+use crate::commands::model::observed::{ClusterView, HostState, Member};
 use crate::commands::prompt;
 use crate::node::release;
 use crate::operation::Holder;
 use crate::orders::staging::{self, Manifest, Source, WLADM};
 use crate::progress::Timeout;
 use crate::releases::skew::{self, Skew};
-
-/// The first release whose helper takes the lock and checks values and preconditions.
-const FIRST_GUARDED: &str = "0.4.0";
 
 pub(super) struct SshHosts<'a> {
     connections: BTreeMap<String, Connection<'a>>,
@@ -71,8 +67,6 @@ struct Connection<'a> {
     /// The binaries for the host's architecture.
     source: &'a Source,
     helper: String,
-    /// The helper's version.
-    release: Vec<u64>,
     machine: Identity,
 }
 
@@ -111,11 +105,6 @@ impl<'a> SshHosts<'a> {
             Vec::from_iter(hosts.connections.values().map(|host| (host.shell.host, &host.machine)));
         hosts.failed.extend(duplicates(&machines));
         hosts.connections.retain(|name, _| !hosts.failed.contains_key(name));
-        if hosts.connections.values().any(|connection| connection.predates(FIRST_GUARDED)) {
-            eprintln!(
-                "Warning: the binaries of --from neither lock the hosts nor check the file's values on them."
-            );
-        }
         Ok(hosts)
     }
 
@@ -138,10 +127,6 @@ impl<'a> SshHosts<'a> {
 
     async fn send_with_files(&self, host: &HostSpec, request: Request, files: &[PathBuf]) -> Result<Value> {
         let connection = &self.connections[&host.name];
-        if request.guard_since().is_some_and(|since| connection.predates(since)) {
-            return Ok(Value::Null);
-        }
-
         let reinstalls = matches!(request, Request::Install { .. } | Request::TakeRole { .. });
         let limits = Limits::of(&request, host, self.timeout);
         let request = self.encode(host, request)?;
@@ -176,23 +161,14 @@ impl Hosts for SshHosts<'_> {
         if host.state == State::Absent && probe(&connection.shell).await?.is_none() {
             return Ok(HostState::Empty);
         }
-        let response = self.send(host, Request::Inspect(self.release(host))).await?;
-        let member = if released::matches(&response) {
-            Some(released::decode_member(response, connection.record().await?)?)
-        } else {
-            serde_json::from_value(response)?
-        };
+        let member: Option<Member> = self.call(host, Request::Inspect(self.release(host))).await?;
 
         self.run().inspected.insert(host.name.clone(), Installation::of(member.as_ref()));
         Ok(member.map_or(HostState::Empty, |member| HostState::Member(Box::new(member))))
     }
 
-    async fn view(&self, host: &HostSpec, is_unfinished: bool) -> Result<ClusterView> {
-        let response = self.send(host, Request::InspectCluster { is_unfinished }).await?;
-        if released::matches(&response) {
-            return released::decode_view(response, &host.name, self.connections[&host.name].record().await?);
-        }
-        Ok(serde_json::from_value(response)?)
+    async fn view(&self, host: &HostSpec) -> Result<ClusterView> {
+        self.call(host, Request::InspectCluster { is_unfinished: false }).await
     }
 
     async fn confirm(&self) -> Result<()> {
@@ -201,7 +177,7 @@ impl Hosts for SshHosts<'_> {
 
     async fn lock(&self, host: &HostSpec) -> Result<()> {
         let connection = &self.connections[&host.name];
-        if connection.predates(FIRST_GUARDED) || self.run().sessions.contains_key(&host.name) {
+        if self.run().sessions.contains_key(&host.name) {
             return Ok(());
         }
 
@@ -291,11 +267,7 @@ impl<'a> Connection<'a> {
             "the binaries of --from are of release {}: run their own wladm",
             skew::dotted(&release)
         );
-        Ok(Some(Self { shell, source, helper, release, machine }))
-    }
-
-    fn predates(&self, release: &str) -> bool {
-        self.release < release::version(release)
+        Ok(Some(Self { shell, source, helper, machine }))
     }
 
     /// Runs the helper, which a reset deletes.
@@ -304,12 +276,6 @@ impl<'a> Connection<'a> {
         let error = "wladm: another command has changed this host meanwhile: run this one again";
         let run = command!("test -x {} && exec {} apply-step", helper, helper);
         format!("{run}; echo '{error}' >&2; exit 1")
-    }
-
-    /// The host's copy of the record, of which a helper of the first 0.3.0 sends too little.
-    async fn record(&self) -> Result<ClusterRecord> {
-        let json = self.shell.run(r"echo; tr -d '\n' </etc/windlass/cluster.json", "", &[]).await?;
-        record::FORMAT.decode(json.as_bytes(), "the host's cluster.json")
     }
 }
 

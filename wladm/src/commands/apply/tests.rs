@@ -38,7 +38,6 @@ fn observe(running: &str) -> Observed {
             joined: name != "c1",
             cas: vec![(condition == "foreign").to_string()],
             is_unfinished: condition == "unfinished",
-            is_limited: condition == "limited",
             first_run: if ["unused", "used"].contains(&condition) { FirstRun::Open } else { FirstRun::Over },
             services: vec![ServiceView {
                 name: "store".to_owned(),
@@ -58,7 +57,7 @@ fn observe(running: &str) -> Observed {
         };
         let state = match condition {
             "gone" | "gone-ancient" => HostState::Empty,
-            "off" | "off-old" | "off-ancient" | "unborn" => HostState::Unreachable(String::new()),
+            "off" | "off-ancient" | "unborn" => HostState::Unreachable(String::new()),
             _ => HostState::Member(member.into()),
         };
         let error = (!matches!(state, HostState::Member(_))).then(String::new);
@@ -73,8 +72,7 @@ fn observe(running: &str) -> Observed {
         view.is_unused |= condition == "unused";
         view.error = view.error.or((condition == "stranded").then(String::new));
         let release = if condition.ends_with("ancient") { "0.4.0" } else { env!("CARGO_PKG_VERSION") };
-        let report =
-            (condition != "off-old").then(|| HostReport { release: release.to_owned(), configured: true });
+        let report = Some(HostReport { release: release.to_owned(), configured: true });
         view.nodes.insert(
             name.to_owned(),
             NodeView {
@@ -152,7 +150,6 @@ fn hosts_that_contradict_the_file_get_no_plan() {
         ("", "c1 w1:gone", "state: lost"),
         ("", "c1 w1:removed", "state: absent"),
         ("", "c1 w1:newer", "later release"),
-        ("dataDir: /disk", "c1 w1:limited", "without --from"),
         ("address: 192.0.2.9", "c1 w1", "wladm address change"),
     ] {
         let found = planned(&format!("{C1}, {{name: w1, {fields}}}"), "", running);
@@ -273,9 +270,9 @@ fn stopped_control_planes_start_only_beside_an_api_that_lists_them() {
 }
 
 #[test]
-fn a_configuration_waits_for_a_skipped_node_that_may_be_older() {
+fn a_configuration_waits_for_no_worker_that_is_off() {
     let plan = |running| planned(&format!("{C1}, {{name: w1}}"), "extraSANs: [a.example]", running);
-    assert_eq!([plan("c1 w1:off"), plan("c1 w1:off-old")], [r#"Configure(["extraSANs"]) c1"#, "held"]);
+    assert_eq!(["c1 w1:off", "c1 w1:off-ancient"].map(plan), [r#"Configure(["extraSANs"]) c1"#; 2]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::time::{sleep, timeout};
 
 use super::sequence::{self, Phase, Summary, Target};
-use crate::cluster::{record, witness};
+use crate::cluster::witness;
 use crate::commands::model::observed::{ClusterView, Observed};
 use crate::commands::model::{self, bullets, health, observe};
 use crate::deadline::Deadline;
@@ -51,9 +51,7 @@ impl Coordinator {
         let mut host = Host::open_control_plane()?;
         let view = observe::cluster(&host).await;
         ensure!(view.error.is_none(), "unhealthy:{}", bullets(differences(view)));
-        let data = record::read_secret(&host.connect().await?, record::NAME).await?;
         let own = host.machine.name.clone();
-        order::ensure_free(&data, &own, Timestamp::now())?;
         let others = view.releases().filter(|(name, _)| *name != own);
         let releases = Vec::from_iter(others.map(|(name, version)| (name.to_owned(), version)));
         host.cluster = view.record;
@@ -148,8 +146,7 @@ impl Coordinator {
     /// Withdraws the last order, warns of the differences that are left, and prints or returns the summary.
     pub(super) async fn close(self, summary: &Summary, done: &str) -> Result<()> {
         drop(self.progress);
-        let withdrawn =
-            async { order::publish(&self.host.connect().await?, &self.host.machine.name, None).await }.await;
+        let withdrawn = async { order::publish(&self.host.connect().await?, None).await }.await;
         differences(observe::cluster(&self.host).await)
             .iter()
             .for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
@@ -198,8 +195,7 @@ impl Coordinator {
             action,
             holder: Holder::current().cloned(),
         };
-        let publish =
-            async || order::publish(&self.host.connect().await?, &order.coordinator, Some(&order)).await;
+        let publish = async || order::publish(&self.host.connect().await?, Some(&order)).await;
         self.progress.until(&text, publish).await?;
         self.wait(&order, &text, limit).await
     }
@@ -210,7 +206,7 @@ impl Coordinator {
             Action::CheckRollBack { .. } | Action::RollBack { .. } => {
                 "run `wladm upgrade --rollback` on each remaining host, workers first"
             }
-            _ => "`wladm apply` upgrades such a host",
+            _ => "see `wladm status` there",
         };
         let deadline = Deadline::after(limit);
         let mut newly_sent = self.meter.watch(match &order.action {
@@ -232,7 +228,7 @@ impl Coordinator {
                 Some(State::Running) => is_acknowledged = true,
                 None => ensure!(
                     is_acknowledged || started.elapsed() < ACKNOWLEDGE_TIMEOUT,
-                    "its agent does not respond. The host is down, or its release is older than --all: {remedy}"
+                    "its agent does not respond. Start the host, or {remedy}"
                 ),
             }
         }

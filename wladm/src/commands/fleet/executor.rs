@@ -40,14 +40,14 @@ pub async fn run(id: &str) -> Result<()> {
     }
 }
 
-async fn lock(order: &Order, timeout: Timeout) -> Result<(Option<Lock>, File)> {
-    let Some(holder) = &order.holder else { return Ok((None, action::lock(timeout).await?)) };
+async fn lock(order: &Order, timeout: Timeout) -> Result<(Lock, File)> {
+    let holder = order.holder.as_ref().context("the order is of a release that is too old")?;
     let share = operation::join(holder, timeout).await?;
     let step = action::lock(timeout).await?;
 
     // A host that was off may receive the order of a killed command long after another command has run.
     operation::ensure_not_superseded(holder).await?;
-    Ok((Some(share), step))
+    Ok((share, step))
 }
 
 /// Performs `action`. A worker that fails with a configuration returns its services to their earlier flags, as after a

@@ -12,7 +12,7 @@ mod sequence;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,7 @@ use self::coordinator::Coordinator;
 use crate::cluster::record::ClusterRecord;
 use crate::commands::model::{observe, quorum};
 use crate::config::ClusterConfig;
+use crate::config::new_fields::NEW_FIELDS;
 use crate::files;
 use crate::format::Format;
 use crate::node::host::Host;
@@ -73,11 +74,6 @@ pub(crate) async fn upgrade(
     timeout: Timeout,
 ) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
-    ensure!(
-        !crate::node::help_lacks(&coordinator.host.wladm, &["upgrade", "--help"], "--all"),
-        "this host runs a release whose agents take no orders. Upgrade once with `wladm apply`, or with `wladm upgrade` \
-         on each host, control planes first"
-    );
     // Also the workers of --skip, which would stay behind.
     skew::ensure_none_too_old(coordinator.releases.iter().map(|(name, version)| (&**name, version.clone())))
         .context("no host was changed")?;
@@ -198,7 +194,7 @@ async fn raised_record(host: &Host, journal: &Journal) -> Option<ClusterRecord> 
 
 /// Fails if `new` adds a field to the configuration of `host` that another host's release cannot read.
 pub(crate) async fn ensure_hosts_can_read(host: &Host, new: &ClusterConfig) -> Result<()> {
-    if new.added_fields(&host.cluster.config).next().is_none() {
+    if !NEW_FIELDS.are_added(&host.cluster.config, new) {
         return Ok(());
     }
 
@@ -206,7 +202,7 @@ pub(crate) async fn ensure_hosts_can_read(host: &Host, new: &ClusterConfig) -> R
     if let Some(error) = &view.error {
         bail!("cannot read the hosts' releases: {error}");
     }
-    new.ensure_hosts_can_read(&host.cluster.config, view.releases())
+    NEW_FIELDS.ensure_hosts_can_read(&host.cluster.config, new, view.releases())
 }
 
 #[cfg(test)]

@@ -23,11 +23,9 @@ pub(crate) fn discount(file: &ClusterFile, observed: &mut Observed) {
 /// Whether the cluster's record, as other hosts have it, lists `name` as a store member.
 fn is_confirmed(name: &str, file: &ClusterFile, observed: &Observed) -> bool {
     let confirms = |host: &HostSpec| {
-        observed.member(&host.name).is_some_and(|member| match &member.store_members {
-            Some(members) => members.iter().any(|member| member == name),
-            // The helper of 0.4.0 sends none. A control plane then acts for the cluster itself.
-            None => !member.control_plane,
-        })
+        observed
+            .member(&host.name)
+            .is_some_and(|member| member.store_members.iter().any(|member| member == name))
     };
     let may_be_member = |host: &&HostSpec| {
         host.name != name && (observed.member(&host.name).is_some() || observed.is_unreachable(&host.name))

@@ -377,7 +377,7 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
 fn of_report(name: &str, report: Option<&HostReport>, view: &ClusterView) -> Vec<Difference> {
     let mut found = Vec::new();
     let release = |report: Option<&HostReport>| {
-        report.map_or("an earlier release".to_owned(), |one| format!("release {}", one.release))
+        report.map_or("an unknown release".to_owned(), |one| format!("release {}", one.release))
     };
     let own = view.nodes.get(&view.observer).map(|node| release(node.report.as_ref()));
     if let Some(own) = own.filter(|own| *own != release(report)) {

@@ -93,7 +93,7 @@ pub(crate) async fn member_with_checks(
 }
 
 /// The part of [`member`] that needs no probe.
-pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Member> {
+fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Member> {
     let last = if host.settings.witness { services::AGENT } else { Component::Kubelet.name() };
     let is_changing_storage = DataMove::find(host)?.is_some();
     let has_services = is_changing_storage || host.supervisor.observe()?.iter().any(|one| one.name == last);
@@ -111,7 +111,7 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
         fence: Fence::find(host)?,
         unfinished_restore: backup::unfinished_restore(host)?,
         first_run: FirstRun::of(host)?,
-        store_members: Some(host.cluster.store_members().map(|member| member.name.clone()).collect()),
+        store_members: host.cluster.store_members().map(|member| member.name.clone()).collect(),
         release: release_state(host, wanted)?,
         unsupported: wanted
             .and_then(|_| crate::releases::ensure_supported(host).err())

@@ -74,13 +74,11 @@ pub(crate) struct Member {
     pub fence: Option<Fence>,
     pub unfinished_restore: Option<Failure>,
     pub first_run: FirstRun,
-    /// The control planes and witnesses in its copy of the record; `None` from 0.4.0 and earlier.
-    pub store_members: Option<Vec<String>>,
+    /// The control planes and witnesses in its copy of the record.
+    pub store_members: Vec<String>,
     /// Whether the file calls it a worker, and no other host confirms that it is more. Never taken from the host.
     #[serde(skip)]
     pub is_unconfirmed: bool,
-    /// Whether the wladm of the first 0.3.0 observed it, which sees and changes less.
-    pub is_limited: bool,
     pub release: ReleaseState,
     /// Why the applied release must not change its binaries, and how to continue.
     pub unsupported: Option<String>,
@@ -187,7 +185,7 @@ pub(crate) struct NodeView {
     pub has_volumes: bool,
     /// Whether no control plane has reached it at its address, as behind NAT.
     pub is_unproved: bool,
-    /// `None` for an agent of the first 0.3.0 or earlier.
+    /// `None` until its agent has reported.
     pub report: Option<HostReport>,
     pub present: NodeMetadata,
     pub applied: NodeMetadata,

@@ -265,7 +265,7 @@ mod tests {
             ("203.0.113.1,subnets=198.51.100.0/24", "True", lan, 0),
             ("192.0.2.200,subnets=198.51.100.0/24", "Unknown", lan, 0),
             ("192.0.2.200,subnets=198.51.100.0/24", "True", "subnets=0.0.0.0/0", 0),
-            // A node of 0.4.0 does not say where it is.
+            // A node whose proxy has yet to run does not say where it is.
             ("192.0.2.200", "True", lan, 0),
         ] {
             let nodes = [("True", holder), (ready, other)].map(|(ready, held)| {

@@ -50,8 +50,8 @@ pub(crate) fn leader<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&
     best.map(|(host, _)| host).or_else(|| first_run::founder(file, observed))
 }
 
-/// The file's configuration. The first 0.3.0 rejects `publicAddresses`, so an implied address is added only where the
-/// cluster has that field, and a node's own address is not added at all.
+/// The file's configuration. So that an unchanged file reconfigures no cluster, an implied address is added only where
+/// the cluster has `publicAddresses`, and a node's own address is not added at all.
 pub(crate) fn config(file: &ClusterFile, observed: &Observed) -> ClusterConfig {
     let mut config = file.config.clone();
     if let Some(record) = observed.cluster.as_ref().map(|view| &view.record) {
@@ -217,16 +217,10 @@ fn fixed_choice(host: &HostSpec, member: &Member) -> Option<Difference> {
         let remedy = "apply with that release, or run `wladm upgrade --all --rollback`";
         return Some(conflict("ReleaseNewer", "it runs a later release than these binaries", remedy));
     }
-    if let Some(cause) = &member.unsupported {
-        let remedy = format!("do that, or to install the host anew, first {ONCE_ABSENT}");
-        return Some(conflict(UNSUPPORTED, excerpt(cause), remedy));
-    }
-    let needs_more = member.control_plane != host.has_store()
-        || host.settings().witness
-        || member.settings.differs_in_storage(&host.settings());
-    let cause = "the applied release cannot change a role, dataDir or snapshotter";
-    (member.is_limited && needs_more)
-        .then(|| conflict("ReleaseTooOld", cause, "run `wladm apply` without --from"))
+
+    let cause = member.unsupported.as_ref()?;
+    let remedy = format!("do that, or to install the host anew, first {ONCE_ABSENT}");
+    Some(conflict(UNSUPPORTED, excerpt(cause), remedy))
 }
 
 fn of_host(host: &HostSpec, leader: &HostSpec, observed: &Observed) -> Vec<Difference> {

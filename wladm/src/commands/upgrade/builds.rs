@@ -42,8 +42,6 @@ pub(super) async fn publish(host: &Host) -> Result<()> {
     loop {
         let present = leases.get(&Key::new(NAMESPACE, LEASE)).await.with_context(failed)?;
         let mut lease = present.clone().unwrap_or(Lease { metadata: record::named(LEASE), spec: None });
-        // This run may have completed an upgrade for which an earlier release took the Lease.
-        lease.spec.take_if(|spec| spec.holder_identity.as_ref() == Some(name));
         let mut builds = builds(&lease);
         builds.insert(name.clone(), build.clone());
         lease
@@ -66,9 +64,7 @@ pub(super) async fn publish(host: &Host) -> Result<()> {
 
 /// Fails if a control plane has not been upgraded to the release of `binaries`, or to a later one.
 pub(super) async fn ensure_control_planes_run(host: &Host, binaries: &Binaries) -> Result<()> {
-    let lease = operation::connect(host).await?.api::<Lease>().get(&Key::new(NAMESPACE, LEASE)).await;
-    // 403: the first control plane to be upgraded grants the permission.
-    let lease = lease.or_else(|error| if error.code() == Some(403) { Ok(None) } else { Err(error) })?;
+    let lease = operation::connect(host).await?.api::<Lease>().get(&Key::new(NAMESPACE, LEASE)).await?;
     let builds = builds(&lease.unwrap_or_default());
     let own = Build::of(binaries, env!("CARGO_PKG_VERSION"))?;
 

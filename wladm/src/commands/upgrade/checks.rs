@@ -19,7 +19,7 @@ const HELP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Fails unless the binaries of `host` run on this machine and accept the cluster's configuration.
 pub(super) fn binaries(host: &Host) -> Result<()> {
     let binaries = services::components(host).map(|component| host.binaries.binary(component));
-    preflight::report(&binaries.filter_map(|binary| runs(&binary, &[]).err()).collect())?;
+    preflight::report(&binaries.filter_map(|binary| runs(&binary).err()).collect())?;
     preflight::report(&preflight::binaries(host, crate::commands::support::redact))
 }
 
@@ -42,11 +42,11 @@ pub(super) fn other_hosts(view: &ClusterView, running: &[u64], force: bool) -> R
     Ok(())
 }
 
-/// Whether `binary ARGUMENTS --help` succeeds; the error is a preflight problem.
-pub(super) fn runs(binary: &Path, arguments: &[&str]) -> Result<(), String> {
+/// Whether `binary --help` succeeds; the error is a preflight problem.
+pub(super) fn runs(binary: &Path) -> Result<(), String> {
     let problem = |why: String| format!("{} does not run: {why}; install it again", binary.display());
     let mut command = Command::new(binary);
-    command.args(arguments).arg("--help").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.arg("--help").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = command.spawn().map_err(|error| problem(error.to_string()))?;
     let started = Instant::now();
     while started.elapsed() < HELP_TIMEOUT {

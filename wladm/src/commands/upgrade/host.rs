@@ -7,10 +7,8 @@ use futures_util::future::LocalBoxFuture;
 
 use super::rollout::{Rollout, Services};
 use super::{Options, builds, checks};
-use crate::cluster::previous_release;
 use crate::commands::model::{observe, quorum};
 use crate::config::Component;
-use crate::health::host_report::HostReport;
 use crate::health::verify;
 use crate::node::host::Host;
 use crate::node::journal::JournalFile;
@@ -92,11 +90,6 @@ impl Upgrade {
             "the previous release cannot read the cluster's configuration, so nothing was changed. Remove the fields \
              that it does not know with `wladm config apply` first",
         )?;
-        // The list is not read: a rollback must work without an API server.
-        if self.host.machine.control_plane && checks::runs(&previous.wladm, &["certs", "revoked"]).is_err() {
-            self.progress
-                .note("The previous release has no revocation list: it accepts any revoked certificates.");
-        }
         let (from, to) = (previous.refreshed(&self.host)?, Release::installed(&self.host)?);
         let supervised = SupervisedServices { supervisor: self.host.supervisor, restarts_runtime: false };
         let backup = Rollout::new(&self.host, &supervised, self.options, &mut self.progress).back_up().await;
@@ -134,12 +127,6 @@ impl Upgrade {
             format!("{}, but run the command again to record that in the cluster", self.runs())
         })?;
         self.prune()?;
-        if self.host.machine.control_plane {
-            let reminder = async { previous_release::reminder(&self.host.connect().await?).await };
-            if let Ok(Some(text)) = reminder.await {
-                self.progress.note(&text);
-            }
-        }
         Ok(format!("{}.", self.runs()))
     }
 
@@ -165,21 +152,10 @@ impl Upgrade {
         if let Some(config) = &from.runtime_config {
             runtime::restore_config(&self.host, config)?.iter().for_each(|note| self.progress.note(note));
         }
-        if self.host.machine.control_plane
-            && let Ok(client) = self.host.connect().await
-        {
-            // Earlier binaries may need earlier permissions. `publish` tries again, and reports a failure.
-            let _ = self
-                .progress
-                .step("Applying the earlier release's roles", self.host.apply_manifests(&client))
-                .await;
-        }
         self.host.supervisor.retain(|name| from.services.iter().any(|one| one.name == name))?;
         let mut rollout = Rollout::new(&self.host, &supervised, self.options, &mut self.progress);
         rollout.roll_back(&from.services).await?;
         let health = rollout.confirm(&from.services).await;
-        // The first 0.3.0 would leave this release's report in place. Without an API server, `publish` fails below.
-        let _ = HostReport::withdraw(&self.host).await;
         self.journal.pending = None;
         self.journal.save(&self.host)?;
         let finished = builds::publish(&self.host).await;

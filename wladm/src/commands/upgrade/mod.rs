@@ -3,8 +3,6 @@
 //! `checks` and `builds` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
 //! and `releases::journal` lets a run that was killed be completed or undone.
 
-pub mod first_release;
-
 mod builds;
 mod checks;
 mod health;
@@ -151,17 +149,13 @@ fn ensure_no_newer_package() -> Result<()> {
     Ok(())
 }
 
-/// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none, or if
-/// it is that of the first release, which can neither upgrade nor be an agent.
+/// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none.
 fn hand_over(source: &Path, options: Options) -> Result<()> {
     let wladm = source.join("wladm");
     if !wladm.exists() || wladm == std::env::current_exe()? {
         return Ok(());
     }
-    node::preflight::report(&checks::runs(&wladm, &[]).err().into_iter().collect())?;
-    if checks::runs(&wladm, &["upgrade"]).is_err() {
-        return Ok(());
-    }
+    node::preflight::report(&checks::runs(&wladm).err().into_iter().collect())?;
     let mut command = Command::new(&wladm);
     command.args(["upgrade", "--handed-over", "--from"]).arg(source).args(options.flags());
     Err(command.exec()).with_context(|| format!("cannot run {}", wladm.display()))

@@ -196,7 +196,7 @@ fn abandon(observed: &Observed, command: Option<Command<'_>>, now: Timestamp) ->
                     ..Plan::default()
                 };
             }
-            give_up("no response to delete-if-empty, which needs windlass-kubelet 0.3.0 or later")
+            give_up("no response to delete-if-empty")
         }
         Command::Failed(why) => give_up(why),
         Command::Delete | Command::Deleted | Command::Grow | Command::Grown(_) => Plan::of([Step::Withdraw]),

@@ -28,22 +28,21 @@ fn an_address_goes_to_the_host_that_responds_there() {
     let usual = ClusterRecord { ca: ca.certificate.clone(), ..cluster() };
     let mut hardened = usual.clone();
     hardened.config.profile = Profile::Hardened;
-    // Approved in an upgraded, a new and a hardened cluster; and whether it is a renewal.
+    // Approved in a usual and a hardened cluster; and whether it is a renewal.
     for (what, response, approved, is_certified) in [
-        ("joining", served(&foreign, "any", ADDRESS, &key), [true; 3], false),
-        ("new key", served(&ca, "w1", ADDRESS, &other), [true; 3], true),
-        ("second family", served(&ca, "w1", "fd00::21", &other), [true; 3], false),
-        ("another node", served(&ca, "w2", ADDRESS, &other), [false; 3], false),
-        ("another cluster", served(&foreign, "w1", ADDRESS, &other), [false; 3], false),
-        ("garbage", Response::Certificate(vec![0].into()), [false; 3], false),
-        ("no TLS", Response::NoHandshake, [false; 3], false),
-        ("no kubelet", Response::Refused, [true, false, false], false),
-        ("behind NAT", Response::Unreachable, [true, true, false], false),
+        ("joining", served(&foreign, "any", ADDRESS, &key), [true; 2], false),
+        ("new key", served(&ca, "w1", ADDRESS, &other), [true; 2], true),
+        ("second family", served(&ca, "w1", "fd00::21", &other), [true; 2], false),
+        ("another node", served(&ca, "w2", ADDRESS, &other), [false; 2], false),
+        ("another cluster", served(&foreign, "w1", ADDRESS, &other), [false; 2], false),
+        ("garbage", Response::Certificate(vec![0].into()), [false; 2], false),
+        ("no TLS", Response::NoHandshake, [false; 2], false),
+        ("no kubelet", Response::Refused, [false; 2], false),
+        ("behind NAT", Response::Unreachable, [true, false], false),
     ] {
         let responses = Responses::from([(ADDRESS.parse().unwrap(), response)]);
-        let check =
-            |(cluster, is_upgraded)| possession::check(&request, &responses, cluster, is_upgraded).is_ok();
-        assert_eq!([(&usual, true), (&usual, false), (&hardened, false)].map(check), approved, "{what}");
+        let check = |cluster| possession::check(&request, &responses, cluster).is_ok();
+        assert_eq!([&usual, &hardened].map(check), approved, "{what}");
         assert_eq!(possession::is_certified(&request, &responses, &usual), is_certified, "{what}");
     }
 }

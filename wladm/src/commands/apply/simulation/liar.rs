@@ -75,7 +75,8 @@ impl Hosts for WithLiar<'_> {
         member.control_plane = random.random_bool(0.7);
         member.first_run = [FirstRun::Over, FirstRun::Open, FirstRun::Abandoned][random.random_range(0..3)];
         member.joined = random.random();
-        member.store_members = random.random::<bool>().then(|| vec![LIAR.to_owned(), "h3".to_owned()]);
+        member.store_members =
+            if random.random() { vec![LIAR.to_owned(), "h3".to_owned()] } else { Vec::new() };
         member.history = random.random::<bool>().then_some(7);
         member.services[0].name = "store".to_owned();
         member.is_unfinished = random.random_bool(0.2);
@@ -102,8 +103,8 @@ impl Hosts for WithLiar<'_> {
         Ok(state)
     }
 
-    async fn view(&self, host: &HostSpec, is_unfinished: bool) -> Result<ClusterView> {
-        let mut view = self.world.view(host, is_unfinished).await?;
+    async fn view(&self, host: &HostSpec) -> Result<ClusterView> {
+        let mut view = self.world.view(host).await?;
         if host.name == LIAR {
             view.is_unused = true;
             view.error = self.random.borrow_mut().random::<bool>().then(String::new);

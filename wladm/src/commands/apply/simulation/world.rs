@@ -270,7 +270,7 @@ impl World {
         if let Request::Ensure(Precondition::NoVote) = request {
             assert!(!self.voters.contains(name), "a plan resets the voter {name}");
         }
-        if request.guard_since().is_some() {
+        if matches!(request, Request::Ensure(_) | Request::AwaitBudgets(_)) {
             return Ok(Value::Null);
         }
 
@@ -393,7 +393,7 @@ impl Hosts for RefCell<World> {
             addresses: vec![machine(name).address],
             is_changing_storage: own.is_moving,
             first_run: own.first_run,
-            store_members: Some(world.voters.iter().chain(&world.learners).cloned().collect()),
+            store_members: world.voters.iter().chain(&world.learners).cloned().collect(),
             history: own.has_store.then_some(own.is_fenced.into()),
             fence: own.is_fenced.then(Fence::default),
             cas: vec![String::new()],
@@ -411,7 +411,7 @@ impl Hosts for RefCell<World> {
         })))
     }
 
-    async fn view(&self, host: &HostSpec, _: bool) -> Result<ClusterView> {
+    async fn view(&self, host: &HostSpec) -> Result<ClusterView> {
         Ok(self.borrow().view(&host.name))
     }
 

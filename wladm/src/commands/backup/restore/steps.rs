@@ -191,8 +191,8 @@ async fn ensure_own_name(client: &Client, host: &Host, former: &[Machine]) -> Re
 /// Releases the leader-election Leases that nobody has renewed since `revision`, so that no component waits for them to
 /// expire. Withdraws the order of a rollout that was running at the time of the archive.
 async fn release(client: &Client, revision: i64) -> Result<()> {
-    if let Some(order) = Order::find(&record::read_secret(client, record::NAME).await?, Timestamp::now())? {
-        order::publish(client, &order.coordinator, None).await?;
+    if Order::find(&record::read_secret(client, record::NAME).await?, Timestamp::now())?.is_some() {
+        order::publish(client, None).await?;
     }
 
     let leases = client.api::<Lease>();
