@@ -56,8 +56,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
     let keys = Keys::create(&lab.directory.join("pki"))?;
     let mut config = lab.cluster_config();
     config.keep_release_of(&ClusterConfig::default());
-    // API servers of the first release may still run, and could not read encrypted Secrets.
-    config.disable.insert(BuiltIn::SecretsEncryption);
+    config.disable.extend(lab.has_plain_secrets().then_some(BuiltIn::SecretsEncryption));
     let secondary_address = lab.addresses(machine).take(config.service_ranges.len()).nth(1);
     let host = Host {
         machine: machine.clone(),
@@ -73,8 +72,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
             control_planes: lab.cluster.members.clone(),
             witnesses: Vec::new(),
             ca: keys.file("ca.crt")?.to_owned(),
-            // The lab may be one of the first release.
-            defaults: 0,
+            defaults: lab.defaults.unwrap_or(0),
             raise: None,
         },
         root,
@@ -103,4 +101,29 @@ pub(crate) fn write_client_files(lab: &Lab, machine: &Machine) -> Result<()> {
         "address: '{address}'\ncacert: ca.crt\ncert: client.crt\nkey: client.key\ngrpc_timeout: 30s\n"
     );
     files::write_public(&directory.join("cloud.yaml"), config).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use deploy::cluster::generations::CURRENT_DEFAULTS;
+
+    use super::*;
+
+    #[test]
+    fn a_new_partial_lab_has_the_current_defaults_and_one_of_the_first_release_keeps_its_own() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = directory.path().join("first");
+        files::write_public(&first.join("lab.json"), include_str!("../../wladm/testdata/lab-v1.json"))
+            .unwrap();
+        let partial = Lab { directory: directory.path().join("partial"), ..Lab::example_with(Setup::Direct) };
+
+        for (lab, expected) in [(partial, (CURRENT_DEFAULTS, true)), (Lab::open(&first).unwrap(), (0, false))]
+        {
+            let machine = &lab.machines[0];
+            let cluster = install(&lab, machine, lab.root(&machine.name)).unwrap().cluster;
+
+            let encrypts = !cluster.config.disable.contains(&BuiltIn::SecretsEncryption);
+            assert_eq!((cluster.defaults, encrypts), expected, "{}", lab.name);
+        }
+    }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use base16ct::HexDisplay;
+use deploy::cluster::generations::CURRENT_DEFAULTS;
 use deploy::config::{ClusterConfig, Component, Registry};
 use deploy::files;
 use deploy::format::Format;
@@ -79,6 +80,9 @@ pub(crate) struct Lab {
     /// How the machines become nodes.
     #[serde(default)]
     pub setup: Setup,
+    /// The generation of defaults for [`Setup::Direct`]. The labs of 0.1.0, and partial ones up to 0.5.0, have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defaults: Option<u32>,
     /// Where the workers are, if not in `subnet`; this machine routes between the two.
     pub worker_subnet: Option<Text<Ipv4Net>>,
     /// The configuration from `--config`.
@@ -212,6 +216,7 @@ impl Lab {
             forwarded_before: false,
             forwarded_ipv6_before: false,
             setup: options.setup,
+            defaults: (options.setup == Setup::Direct).then_some(CURRENT_DEFAULTS),
             worker_subnet: worker_subnet.map(Text),
             config: options.config,
             autoscaling: None,
@@ -336,6 +341,11 @@ impl Lab {
         }
     }
 
+    /// Whether the lab was created without encryption of Secrets, which it then keeps.
+    pub(crate) fn has_plain_secrets(&self) -> bool {
+        self.setup == Setup::Direct && self.defaults.is_none()
+    }
+
     /// Whether the lab was created without `--empty` and `--partial`.
     pub(crate) fn has_whole_cluster(&self) -> bool {
         self.setup != Setup::Empty && !self.partial
@@ -429,26 +439,32 @@ mod tests {
     }
 
     fn plan_in(ip_families: IpFamilies, control_planes: u8, workers: u8) -> Result<Lab> {
-        let binaries = Binaries { directory: "/bin".into(), store: "etcd".into() };
-        let options = LabOptions {
-            subnet: "10.9.8.0/24".parse()?,
-            ip_families,
-            control_planes,
-            workers,
-            binaries,
+        Lab::plan("/lab".into(), "lab", LabOptions { ip_families, control_planes, workers, ..options() })
+    }
+
+    fn options() -> LabOptions {
+        LabOptions {
+            subnet: "10.9.8.0/24".parse().unwrap(),
+            ip_families: IpFamilies::Ipv4,
+            control_planes: 1,
+            workers: 2,
+            binaries: Binaries { directory: "/bin".into(), store: "etcd".into() },
             isolated: true,
             partial: false,
             node_grace_seconds: 20,
             setup: Setup::Join,
             worker_subnet: None,
             config: None,
-        };
-        Lab::plan("/lab".into(), "lab", options)
+        }
     }
 
     impl Lab {
         pub(crate) fn example() -> Self {
             plan(1, 2).unwrap()
+        }
+
+        pub(crate) fn example_with(setup: Setup) -> Self {
+            Self::plan("/lab".into(), "lab", LabOptions { setup, ..options() }).unwrap()
         }
     }
 

@@ -8,7 +8,7 @@ use deploy::progress::Progress;
 
 use super::args::UpArgs;
 use crate::setup::{output, spawn};
-use crate::state::{GRACE_FLAG, Lab, Setup};
+use crate::state::{GRACE_FLAG, Lab};
 
 /// The new configuration on the first node. It exists until a rollout has reached all nodes.
 const PENDING: &str = "/var/lib/windlass/lab-pending-config.yaml";
@@ -67,7 +67,7 @@ fn change(
     if file.is_some() {
         lab.config = file;
         wanted = lab.cluster_config();
-        wanted.disable.extend((lab.setup == Setup::Direct).then_some(BuiltIn::SecretsEncryption));
+        wanted.disable.extend(lab.has_plain_secrets().then_some(BuiltIn::SecretsEncryption));
     }
     lab.trust_registry(&mut wanted);
     wanted

@@ -1,7 +1,7 @@
 //! The defaults that could disturb a running cluster, and so apply only to clusters created with them.
 
 /// The generation of a new cluster.
-pub(crate) const CURRENT_DEFAULTS: u32 = 6;
+pub const CURRENT_DEFAULTS: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Feature {

@@ -6,7 +6,7 @@ pub mod connect;
 pub mod csr;
 pub mod discovery;
 pub(crate) mod eviction;
-pub(crate) mod generations;
+pub mod generations;
 pub(crate) mod info;
 pub mod ingress;
 pub mod record;
