@@ -11,7 +11,7 @@ use crate::command::output;
 use crate::dist::{self, Architecture};
 
 /// The commit of the release that the upgrade starts from.
-const PREVIOUS_RELEASE: &str = "cee6e0e2";
+const PREVIOUS_RELEASE: &str = "b62f05b7";
 const MANIFESTS: [&str; 10] = [
     "addon.yaml",
     "cluster.yaml",

@@ -111,7 +111,7 @@ impl<'a> Admin<'a> {
         hosts.announce(&format!("Seed {seed}: {roles:?} in {:?}", hosts.site.network().layout()));
 
         let mut random = StdRng::seed_from_u64(seed);
-        let config = layout::config(hosts.site.network(), previous.is_some(), &mut random);
+        let config = layout::config(hosts.site.network(), &mut random);
         let mut admin = Self {
             hosts,
             writers,
@@ -139,7 +139,6 @@ impl<'a> Admin<'a> {
         call("wladm", &["image", "build", &context, "-t", IMAGE, "-o", &hosts.site.path("image.tar")], "")?;
 
         hosts.run(&admin.apply(&admin.file())?)?.checked()?;
-        // Release 0.4.0 knows only this switch.
         admin
             .wlctl("-n kube-system create configmap windlass-backup --from-literal consistentCopies=true")?;
         if admin.random.random_bool(BUCKET_SHARE) {

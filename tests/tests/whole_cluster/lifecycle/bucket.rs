@@ -26,8 +26,7 @@ impl Admin<'_> {
         self.config["backup"] = json!({ "recipients": [recipient], "s3": serve_bucket(site, BUCKET_HOST)? });
         self.must_apply = true;
 
-        // Release 0.4.0 has no restic.
-        if self.random.random() && !self.is_previous_release {
+        if self.random.random() {
             self.add_restic()?;
         }
         Ok(())

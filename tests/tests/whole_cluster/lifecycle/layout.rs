@@ -16,32 +16,29 @@ const PATH_MTU: u16 = 1400;
 /// Leaves room for VXLAN over IPv6.
 const POD_MTU: u16 = PATH_MTU - 70;
 
-/// No site has NAT, because any host may become a control plane. Release 0.4.0 has no `podMTU`, so a cluster that
-/// `starts_on_previous` release has no narrow link.
-pub(super) fn draw(seed: u64, starts_on_previous: bool) -> Layout {
+/// No site has NAT, because any host may become a control plane.
+pub(super) fn draw(seed: u64) -> Layout {
     // A generator of its own, so that the layout does not follow the seed's other choices.
     let mut random = StdRng::seed_from_u64(seed.rotate_left(32) ^ 1);
     let family = *FAMILIES.choose(&mut random).expect("there are families");
     let hosts = *REMOTE_HOSTS.choose(&mut random).expect("there are splits");
-    let mtu = (random.random() && !starts_on_previous).then_some(PATH_MTU);
+    let mtu = random.random::<bool>().then_some(PATH_MTU);
 
     let remote = RemoteSite { mtu, ..RemoteSite::new(Uplink::Routed, hosts) };
     Layout { family, remote_sites: Vec::from_iter(random.random::<bool>().then_some(remote)) }
 }
 
 /// The cluster file's first `config`.
-pub(super) fn config(network: &Network, starts_on_previous: bool, random: &mut StdRng) -> Value {
+pub(super) fn config(network: &Network, random: &mut StdRng) -> Value {
     let layout = network.layout();
     let mut config = layout.family.config();
     if layout.remote_sites.iter().any(|remote| remote.mtu.is_some()) {
         config["podMTU"] = json!(POD_MTU);
     }
 
-    // The control planes must share the virtual IP's subnet. In release 0.4.0, that must be IPv4.
-    let address = network.main_site_address(100);
-    let is_possible = layout.remote_sites.is_empty() && (address.is_ipv4() || !starts_on_previous);
-    if random.random() && is_possible {
-        config["virtualIP"] = json!(address);
+    // The control planes must share the virtual IP's subnet.
+    if random.random() && layout.remote_sites.is_empty() {
+        config["virtualIP"] = json!(network.main_site_address(100));
     }
     config
 }

@@ -64,7 +64,7 @@ fn no_sequence_loses_data_or_splits_the_cluster() -> Result<()> {
         let mut taken = Vec::new();
         let mut fail = |taken: &[Step], error: &str| {
             let steps = Vec::from_iter(taken.iter().map(Step::to_string)).join(",");
-            let layout = layout::draw(seed, options.previous.is_some());
+            let layout = layout::draw(seed);
             let failure = format!("--seed {seed} --steps {steps}\nin {layout:?}\n{error}");
             println!("FAILED: {failure}");
             failures.push(failure);
@@ -93,7 +93,7 @@ fn live(
     taken: &mut Vec<Step>,
     fail: &mut dyn FnMut(&[Step], &str),
 ) -> Result<()> {
-    let layout = layout::draw(seed, options.previous.is_some());
+    let layout = layout::draw(seed);
     let site = Site::boot_as(&options.lab, &options.subnet, layout, 3, 3)?;
     let hosts = Hosts::new(&site, &options.results.join(format!("seed-{seed}.log")))?;
     let writers = Writers::new(&hosts);
