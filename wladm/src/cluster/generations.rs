@@ -26,7 +26,7 @@ pub(crate) enum Feature {
 }
 
 /// Each feature, with the first generation that has it by default, its description, and the setting that turns it on in
-/// an older cluster, as Markdown. docs/operate/older-releases.md has the same rows.
+/// an older cluster, as Markdown. docs/operate/upgrading.md has the same rows.
 const TABLE: &[(Feature, u32, &str, &str)] = &[
     (Feature::AllReservedPorts, 1, "more reserved ports, such as 22", "proxy: `--reserved-node-ports`"),
     (
@@ -123,10 +123,11 @@ mod tests {
     use super::*;
 
     /// The generation that each release gives a new cluster, from its source.
-    const RELEASES: [(u32, &str); 4] = [
+    const RELEASES: [(u32, &str); 5] = [
         (3, "the first 0.3.0"),
         (4, "the second 0.3.0"),
         (5, "0.4.0"),
+        (6, "0.5.0"),
         (CURRENT_DEFAULTS, env!("CARGO_PKG_VERSION")),
     ];
 
@@ -138,7 +139,7 @@ mod tests {
             table += &format!("| {text} | {setting} | {release} |\n");
         }
 
-        let page = include_str!("../../../docs/operate/older-releases.md");
-        assert!(page.contains(&format!("\n{table}\n")), "put this into older-releases.md:\n{table}");
+        let page = include_str!("../../../docs/operate/upgrading.md");
+        assert!(page.contains(&format!("\n{table}\n")), "put this into upgrading.md:\n{table}");
     }
 }
