@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 
@@ -76,6 +76,28 @@ fn start_example(lab: &Lab) -> Result<()> {
     lab.kubectl("rollout status deployment/web --timeout=300s").map(drop)
 }
 
+/// Creates the Node of a host that is too old.
+fn create_old_node(lab: &Lab) -> Result<()> {
+    let report = json!({"release": "0.4.0", "configured": true}).to_string();
+    let metadata = json!({"name": "old", "annotations": {"windlass.dev/host": report}});
+    let file = tempfile::NamedTempFile::new()?;
+
+    fs::write(&file, json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string())?;
+    lab.kubectl(&format!("create -f {}", file.path().display())).map(drop)
+}
+
+/// Creates the bindings that a cluster of 0.2.0 has.
+fn create_retired_bindings(lab: &Lab) -> Result<()> {
+    for binding in [
+        "clusterrolebinding windlass:proxy-pods",
+        "clusterrolebinding windlass:previous-join",
+        "rolebinding windlass:previous-join -n kube-system",
+    ] {
+        lab.kubectl(&format!("create {binding} --clusterrole=view --user=nobody"))?;
+    }
+    Ok(())
+}
+
 fn failure(result: Result<String>) -> String {
     result.expect_err("the command fails").to_string()
 }
@@ -98,11 +120,20 @@ mod disruptive {
         let error = failure(on_worker(&format!("--from={}", good.path().display())));
         assert!(error.contains("control planes go first"), "{error}");
 
+        create_old_node(lab)?;
+        let error = failure(lab.wladm(&format!("upgrade --force --bin-dir {}", good.path().display())));
+        assert!(error.contains("old runs release 0.4.0") && error.contains("go through 0.5.0"), "{error}");
+        assert_eq!(commands(lab)?, first_commands);
+        lab.kubectl("delete node old")?;
+
         let error = failure(upgrade(&broken));
         assert!(error.contains("kubelet keeps exiting") && error.contains("Rolled back: cp1"), "{error}");
         assert_eq!(commands(lab)?, first_commands);
 
+        create_retired_bindings(lab)?;
         upgrade(&good)?;
+        let bindings = lab.kubectl("get clusterrolebindings,rolebindings --all-namespaces -o name")?;
+        assert!(!bindings.contains("proxy-pods") && !bindings.contains("previous-join"), "{bindings}");
         for node in ["cp1", "worker1"] {
             assert_eq!(directories(lab, node)?, [good.path().canonicalize()?]);
         }
