@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::{Report, Scope};
 use crate::files;
-use crate::node::help_lacks;
 use crate::node::host::Host;
 
 const DIRECTORY: &str = "/run/windlass/health";
@@ -73,20 +72,19 @@ impl Request {
     }
 }
 
-/// Has the agent run a round of the gating checks. `None` if it is of a release without checks.
-pub(crate) async fn request(host: &Host) -> Result<Option<Report>> {
+/// Has the agent run a round of the gating checks.
+pub(crate) async fn request(host: &Host) -> Result<Report> {
     request_scope(host, Scope::Gating).await
 }
 
 /// Like [`request`], for the checks of `scope` that both this wladm and the agent know.
-pub(crate) async fn request_scope(host: &Host, scope: Scope) -> Result<Option<Report>> {
+pub(crate) async fn request_scope(host: &Host, scope: Scope) -> Result<Report> {
     if host.settings.witness {
-        return Ok(Some(Report::new()));
+        return Ok(Report::new());
     }
     let exchange = exchange(Path::new(DIRECTORY), scope);
     match timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(anyhow!("no response in {TIMEOUT:?}"))) {
-        Ok(report) => Ok(Some(report)),
-        Err(_) if is_earlier_release(host) => Ok(None),
+        Ok(report) => Ok(report),
         Err(error) => {
             let log = host.supervisor.log(crate::node::services::AGENT);
             Err(anyhow!("the agent ran no checks ({error:#}): see {log}"))
@@ -111,11 +109,6 @@ async fn exchange(directory: &Path, scope: Scope) -> Result<Report> {
         }
     }
     Ok(report)
-}
-
-/// The command `preflight` came with the checks.
-fn is_earlier_release(host: &Host) -> bool {
-    help_lacks(&host.wladm, &["--help"], "preflight")
 }
 
 #[cfg(test)]

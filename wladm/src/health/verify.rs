@@ -43,7 +43,7 @@ impl VerifyArgs {
 pub(crate) async fn warn_of_failures(host: &Host, progress: &mut Progress) {
     progress.show(step_name(host));
     let mut problems = match socket::request(host).await {
-        Ok(report) => Verdict::of(&report.unwrap_or_default()).problems,
+        Ok(report) => Verdict::of(&report).problems,
         Err(error) => vec![format!("{error:#}")],
     };
     match host.supervisor.installed() {
@@ -68,8 +68,7 @@ async fn verify_scope(host: &Host, scope: Scope, progress: &mut Progress, limit:
         let (report, unready) =
             tokio::join!(socket::request_scope(host, scope), readiness::problems(host, &services));
         let verdict = match report {
-            Ok(Some(report)) => Verdict::of(&report),
-            Ok(None) => Verdict::note("Nothing was tested: the agent is of an earlier release.".to_owned()),
+            Ok(report) => Verdict::of(&report),
             Err(error) => Verdict { problems: vec![format!("{error:#}")], ..Verdict::default() },
         };
         (verdict, unready)
@@ -120,10 +119,6 @@ struct Verdict {
 }
 
 impl Verdict {
-    fn note(text: String) -> Self {
-        Self { notes: vec![text], ..Self::default() }
-    }
-
     fn of(report: &Report) -> Self {
         let mut verdict = Self::default();
         for (check, outcome) in report {

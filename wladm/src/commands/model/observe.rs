@@ -25,7 +25,7 @@ use crate::commands::{addons, backup};
 use crate::config::Component;
 use crate::health::host::missing_foundations;
 use crate::health::host_report::HostReport;
-use crate::health::{Check, Failure, Scope, backups, conditions, readiness, socket};
+use crate::health::{Check, Failure, Report, Scope, backups, conditions, readiness, socket};
 use crate::machine::{API_PORT, Machine};
 use crate::network::readyz;
 use crate::node::data_directory::DataDirectory;
@@ -80,12 +80,12 @@ pub(crate) async fn member_with_checks(
     let (services, checks) = tokio::join!(join_all(probes), socket::request_scope(host, scope));
     let checks = checks.unwrap_or_else(|error| {
         failures.push(Failure::new("AgentSilent", format!("{error:#}"), agent_log));
-        None
+        Report::new()
     });
     Ok(Member {
         services,
         certificates: certificates::of_host(host, Timestamp::now()),
-        checks: checks.unwrap_or_default(),
+        checks,
         addons: if host.settings.witness { addons::Report::default() } else { addons::Report::of(host) },
         failures,
         ..installation(host, wanted)?
