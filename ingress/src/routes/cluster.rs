@@ -12,7 +12,7 @@ use super::objects::core::{
 use super::objects::crd::Crd;
 use super::objects::gateway::{self, GROUP, Gateway, Grant, ListenerSet, Route, Status, TlsPolicy};
 use super::objects::ingress::{self, Ingress, IngressStatus};
-use super::objects::referenced::{Content, Data, Referent};
+use super::objects::referenced::{Content, Data, ReadError, Referent};
 use super::objects::{Object, Spec, Store, Text, changed_key};
 use super::options::Role;
 use super::plan::ObjectId;
@@ -133,7 +133,7 @@ pub(crate) struct Cluster {
     pub tls_policies: Option<Store<Spec<TlsPolicy>, Status>>,
     pub challenges: Store<Data<Text>>,
     /// The result of the last read of each referent that the table needs.
-    pub referenced: BTreeMap<Referent, Result<Content, String>>,
+    pub referenced: BTreeMap<Referent, Result<Content, ReadError>>,
     crds: [Store<Crd>; GatewayApiKind::ALL.len()],
     /// The Service and the name of each slice.
     slice_index: BTreeSet<(Key, Text)>,
@@ -266,7 +266,7 @@ impl Cluster {
     }
 
     /// A referent's content; `None` until it is read or copied.
-    pub(crate) fn content(&self, referent: &Referent) -> Option<Result<&Content, &String>> {
+    pub(crate) fn content(&self, referent: &Referent) -> Option<Result<&Content, &ReadError>> {
         match self.is_fetched(referent) {
             true => self.referenced.get(referent).map(Result::as_ref),
             false => self.copy(&copies::of_referent(referent)?).map(Ok),

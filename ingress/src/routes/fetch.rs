@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use process::Drain;
 use tokio::time::sleep;
 
-use super::objects::referenced::{Content, NOT_FOUND, Referent, UNREADABLE};
+use super::objects::referenced::{Content, ReadError, Referent};
 use super::state::{Shared, State};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ async fn poll(referent: Referent, shared: Arc<Shared>, client: Client) {
     let mut early_reads = 0..MAX_EARLY_READS;
     loop {
         let fetched = fetch(&referent, &client).await;
-        let is_missing = matches!(&fetched, Ok(Err(error)) if error == NOT_FOUND);
+        let is_missing = matches!(&fetched, Ok(Err(ReadError::NotFound)));
         {
             let State { cluster, plan, .. } = &mut *shared.state.lock();
             // The task was stopped during the read.
@@ -86,21 +86,21 @@ async fn poll(referent: Referent, shared: Arc<Shared>, client: Client) {
 }
 
 /// The outer error is a failure to read, after which the last content stays in use.
-async fn fetch(referent: &Referent, client: &Client) -> Result<Result<Content, String>, String> {
+async fn fetch(referent: &Referent, client: &Client) -> Result<Result<Content, ReadError>, ReadError> {
     let (target, key) = match referent {
         Referent::Secret(key) => (Target::of::<Secret>(), key),
         Referent::ConfigMap(key) => (Target::of::<ConfigMap>(), key),
         Referent::DnsName(name) => {
             let found = tokio::net::lookup_host((&**name, 0))
                 .await
-                .map_err(|error| format!("cannot be resolved: {error}"))?;
+                .map_err(|error| ReadError::Unresolved(error.to_string()))?;
             let sorted: BTreeSet<_> = found.map(|address| address.ip().to_canonical()).collect();
             return Ok(Ok(Content::of_addresses(sorted.into_iter().take(MAX_ADDRESSES).collect())));
         }
     };
     match client.get(&target.in_namespace(&key.namespace).named(&key.name)).await {
         Ok(json) => Ok(Content::of_object(referent, &json)),
-        Err(error) if error.is_not_found() => Ok(Err(NOT_FOUND.to_owned())),
-        Err(error) => Err(format!("{UNREADABLE}: {error}")),
+        Err(error) if error.is_not_found() => Ok(Err(ReadError::NotFound)),
+        Err(error) => Err(ReadError::Unreadable(error.to_string())),
     }
 }

@@ -19,10 +19,22 @@ const MAX_CHAIN_BYTES: usize = 128 << 10;
 pub(crate) const ALL_KEYS: &str = "*";
 /// The key of the revocation lists. A copy that was made for them has it, if only empty.
 pub(crate) const CRL_KEY: &str = "ca.crl";
-/// The error of a referent that does not exist.
-pub(crate) const NOT_FOUND: &str = "not found";
-/// Starts the error of a referent that may well exist.
-pub(crate) const UNREADABLE: &str = "cannot be read";
+
+/// Why a referent has no content. The message follows the referent's name.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("not found")]
+    NotFound,
+    /// The object may well exist.
+    #[error("cannot be read: {0}")]
+    Unreadable(String),
+    #[error("cannot be resolved: {0}")]
+    Unresolved(String),
+    #[error("cannot be decoded")]
+    Undecodable,
+    #[error("has more than {MAX_DATA_BYTES} bytes of data")]
+    TooLarge,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Referent {
@@ -89,15 +101,15 @@ impl Content {
     }
 
     /// Decodes the object that `referent` names. An error quotes nothing of it.
-    pub(crate) fn of_object(referent: &Referent, json: &[u8]) -> Result<Self, String> {
+    pub(crate) fn of_object(referent: &Referent, json: &[u8]) -> Result<Self, ReadError> {
         let data: Result<BTreeMap<_, _>, _> = match referent {
             Referent::Secret(_) => serde_json::from_slice(json)
                 .map(|Data { data }| data.into_iter().map(|(key, ByteString(value))| (key, value)).collect()),
             _ => serde_json::from_slice(json).map(ConfigMap::into_data),
         };
-        let data = data.map_err(|_| "cannot be decoded")?;
+        let data = data.map_err(|_| ReadError::Undecodable)?;
         if data.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MAX_DATA_BYTES {
-            return Err(format!("has more than {MAX_DATA_BYTES} bytes of data"));
+            return Err(ReadError::TooLarge);
         }
         Ok(Self::of_data(data))
     }

@@ -9,7 +9,7 @@ use client::Key;
 use super::backends::{self, Unresolved};
 use super::dependencies::Dependency;
 use crate::routes::cluster::Cluster;
-use crate::routes::objects::referenced::{CRL_KEY, Content, NOT_FOUND, Referent};
+use crate::routes::objects::referenced::{CRL_KEY, Content, ReadError, Referent};
 use crate::table::{Authority, Certificate};
 
 const MAX_PER_NAMESPACE: usize = 128;
@@ -93,9 +93,12 @@ impl References {
 
         // A limit of their own, so that missing certificates cannot displace a namespace's passwords and CAs.
         let budget = format!("{}/certificates", key.namespace);
-        match self.get(cluster, &budget, Referent::Secret(key.clone()), &["tls.crt", "tls.key"]) {
+        let referent = Referent::Secret(key.clone());
+        let is_missing = matches!(cluster.content(&referent), Some(Err(ReadError::NotFound)));
+
+        match self.get(cluster, &budget, referent, &["tls.crt", "tls.key"]) {
             Ok(content) => content.certificate().clone().map_err(|reason| Unresolved::BadSecret(key, reason)),
-            Err(error) if error.ends_with(NOT_FOUND) => Err(Unresolved::NoSecret(key)),
+            Err(_) if is_missing => Err(Unresolved::NoSecret(key)),
             Err(error) => Err(Unresolved::BadSecret(key, error)),
         }
     }

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::Write;
 use crate::routes::cluster::{Cluster, Kind};
 use crate::routes::objects::copies::{self, LABEL};
-use crate::routes::objects::referenced::{ALL_KEYS, CRL_KEY, Content, UNREADABLE};
+use crate::routes::objects::referenced::{ALL_KEYS, CRL_KEY, Content, ReadError};
 use crate::routes::plan::Report;
 
 type Entries<'a> = BTreeMap<&'a str, &'a [u8]>;
@@ -66,8 +66,8 @@ fn desired<'a>(cluster: &'a Cluster, report: &'a Report) -> impl Iterator<Item =
                 }
                 Some(read)
             }
-            Some(Err(error)) if !error.starts_with(UNREADABLE) => return None,
-            _ => None,
+            None | Some(Err(ReadError::Unreadable(_))) => None,
+            Some(Err(_)) => return None,
         };
         Some((copies::of_referent(referent)?, content))
     });

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::publish::bodies;
 use super::*;
 use crate::routes::builder::AwaitedCopies;
-use crate::routes::objects::referenced::{Content, Referent};
+use crate::routes::objects::referenced::{Content, ReadError, Referent};
 use crate::routes::options::Role;
 use crate::routes::publish::copies;
 
@@ -62,8 +62,8 @@ fn a_proxy_serves_from_copies_of_exactly_what_routes_may_name() {
         [copies::updates, copies::deletions].map(|writes| writes(&controller.cluster, &report).len())
     };
     assert_eq!(pending(&mut controller), [0, 0]);
-    for (error, deletions) in [("cannot be read: timeout", 0), ("not found", 1)] {
-        controller.cluster.referenced.insert(users.clone(), Err(error.to_owned()));
+    for (error, deletions) in [(ReadError::Unreadable("timeout".to_owned()), 0), (ReadError::NotFound, 1)] {
+        controller.cluster.referenced.insert(users.clone(), Err(error));
         assert_eq!(pending(&mut controller), [0, deletions]);
     }
     controller.add(&ingress("windlass", "unused"));

@@ -3,6 +3,7 @@
 use x509_parser::extensions::GeneralName;
 
 use super::*;
+use crate::routes::objects::referenced::ReadError;
 
 async fn site(has_all_defaults: bool) -> Site {
     let mut site = Site::new().await;
@@ -102,8 +103,12 @@ async fn a_certificate_may_be_in_a_secret_of_any_type() {
     let mut object = annotated("web", "/ Prefix a", "");
     object["spec"]["tls"] = json!([{"secretName": "opaque", "hosts": ["a.test"]}]);
 
-    for cause in ["not found", "cannot be read: forbidden", "has more than 262144 bytes of data"] {
-        site.fixture.cluster.referenced.insert(referent.clone(), Err(cause.to_owned()));
+    for (error, cause) in [
+        (ReadError::NotFound, "not found"),
+        (ReadError::Unreadable("forbidden".to_owned()), "cannot be read: forbidden"),
+        (ReadError::TooLarge, "has more than 262144 bytes of data"),
+    ] {
+        site.fixture.cluster.referenced.insert(referent.clone(), Err(error));
         assert_eq!(site.apply(&object), "InvalidCertificate");
         let message = site.serve().warnings.remove(0).message;
         assert!(message.contains(cause), "{message}");

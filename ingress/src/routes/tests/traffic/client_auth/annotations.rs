@@ -1,6 +1,7 @@
 //! ingress-nginx's `auth-tls-*`, with the responses of its e2e specs and of nginx.
 
 use super::*;
+use crate::routes::objects::referenced::ReadError;
 use crate::routes::options::Role;
 use crate::routes::publish::copies;
 
@@ -73,7 +74,7 @@ async fn an_unusable_ca_closes_the_host_and_says_why() {
     site.fixture
         .cluster
         .referenced
-        .insert(Referent::Secret(Key::new("app", "gone")), Err("not found".into()));
+        .insert(Referent::Secret(Key::new("app", "gone")), Err(ReadError::NotFound));
 
     for (name, ca, crl, cause) in [
         ("gone", &*pem, None, "Secret app/gone not found"),
