@@ -47,6 +47,13 @@ pub(crate) async fn get(client: &Client, path: &str, limit: Duration) -> Result<
     tokio::time::timeout(limit, call).await.map_err(|_| anyhow!("no response in {limit:?}"))?
 }
 
+/// Whether an error of [`get`] says that the server rejects the client's credentials.
+pub(crate) fn is_unauthorized(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<ErrorResponse>()
+        .is_some_and(|response| response.status == http::StatusCode::UNAUTHORIZED)
+}
+
 /// Asks a service of this host, like [`get`]. The outer error means that nothing serves `url`, and the inner one that the
 /// service is not ready. As in a kubelet's probe, no credentials are sent and any certificate passes.
 pub(crate) async fn get_local(url: &str, limit: Duration) -> Result<Result<()>> {

@@ -85,7 +85,7 @@ fn removal(own: &Member, view: &ClusterView) -> Option<Difference> {
 
 /// Whether an API server rejects the observer's certificate.
 fn is_unauthorized(view: &ClusterView) -> bool {
-    view.control_planes.iter().filter_map(|plane| plane.api_error.as_ref()).any(|why| why.starts_with("401 "))
+    view.control_planes.iter().any(|plane| plane.is_unauthorized)
 }
 
 fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {

@@ -173,6 +173,10 @@ pub(crate) async fn control_planes(host: &Host) -> Vec<ControlPlaneView> {
         name: machine.name.clone(),
         is_witness: host.cluster.is_witness(&machine.name),
         api_error: apis.get(index).and_then(|api| api.as_ref().err()).map(text),
+        is_unauthorized: apis
+            .get(index)
+            .and_then(|api| api.as_ref().err())
+            .is_some_and(readyz::is_unauthorized),
         store_error: stores.get(index).and_then(|store| store.as_ref().err()).map(text),
         store_runs: statuses.get(index).is_some_and(Result::is_ok),
         lacks_vote: membership.is_some_and(|store| store.member(machine).is_none_or(|one| one.is_learner)),
@@ -269,8 +273,9 @@ pub(super) fn nodes(host: &Host, all: &[Node]) -> BTreeMap<String, NodeView> {
     let missed = conditions::missed_nodes(all);
     let failure = |node: &Node, check: Check| {
         let message = conditions::problem(node, check)?;
-        let (cause, remedy) =
-            message.split_once(". Remedy: ").unwrap_or((message, "run `wladm status` there"));
+        let (cause, remedy) = message
+            .split_once(defaults::message::REMEDY_SEPARATOR)
+            .unwrap_or((message, "run `wladm status` there"));
         Some((check, Failure::new(check.condition(), excerpt(cause), excerpt(remedy))))
     };
     let view = |node: &Node| NodeView {

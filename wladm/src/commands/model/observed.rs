@@ -154,6 +154,8 @@ pub(crate) struct ControlPlaneView {
     pub is_witness: bool,
     /// Why its API server is not ready.
     pub api_error: Option<String>,
+    /// Whether its API server rejects the observer's certificate.
+    pub is_unauthorized: bool,
     /// Why its store member serves no linearizable read.
     pub store_error: Option<String>,
     /// Whether its store member responds at all, which needs no quorum.

@@ -80,6 +80,7 @@ mod tests {
             let all = Vec::from_iter(members.char_indices().map(|(index, state)| ControlPlaneView {
                 name: index.to_string(),
                 api_error: None,
+                is_unauthorized: false,
                 is_witness: false,
                 store_error: "-?".contains(state).then(String::new),
                 store_runs: state != '-',

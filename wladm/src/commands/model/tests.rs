@@ -229,8 +229,11 @@ fn a_workers_expired_certificate_is_named_instead_of_its_effects() {
     assert!(status(&view, after(250)).is_empty());
     assert_eq!(status(&view, after(340))[0], "Drift CertificateExpiring w");
     view.error = Some("401 Unauthorized".to_owned());
-    view.control_planes =
-        vec![ControlPlaneView { api_error: view.error.clone(), ..ControlPlaneView::default() }];
+    view.control_planes = vec![ControlPlaneView {
+        api_error: view.error.clone(),
+        is_unauthorized: true,
+        ..ControlPlaneView::default()
+    }];
     assert_eq!(status(&view, after(366)), ["Fault LockedOut w"]);
     assert_eq!(status(&view, after(0)), ["Fault Unauthorized w"]);
 }

@@ -207,6 +207,7 @@ impl World {
                 name: name.clone(),
                 is_witness: self.installed.get(name).is_some_and(|one| one.settings.witness),
                 api_error: error.clone(),
+                is_unauthorized: false,
                 store_error: error,
                 store_runs: self.runs(name),
                 lacks_vote: self.learners.contains(name),
