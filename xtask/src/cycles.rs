@@ -44,11 +44,7 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
     let mut graph = Graph::new();
     for file in files {
         let path = module_path(file.path);
-        // `compat` uses the modules that re-export its items.
-        if path[0] == "compat"
-            || file.path.ends_with("tests.rs")
-            || test_modules.iter().any(|module| path.starts_with(module))
-        {
+        if file.path.ends_with("tests.rs") || test_modules.iter().any(|module| path.starts_with(module)) {
             continue;
         }
         let code = without_tests_and_comments(file.text);
