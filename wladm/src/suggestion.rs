@@ -49,11 +49,6 @@ pub(crate) fn root_kubeconfig() -> Option<PathBuf> {
     Some(home.or_else(|| Some(User::from_uid(Uid::from_raw(0)).ok()??.dir))?.join(".kube/config"))
 }
 
-/// Quotes a word for a shell, if it needs that. A whole command comes from [`process::command!`].
-pub fn quote(word: impl AsRef<Path>) -> String {
-    process::terminal::word(&word.as_ref().to_string_lossy())
-}
-
 /// The command by which the user reaches the cluster of this control plane. Elsewhere, their kubeconfig is unknown.
 fn wlctl() -> String {
     let admin = Path::new(ADMIN_KUBECONFIG);
@@ -127,6 +122,6 @@ mod tests {
     #[test]
     fn a_shell_reads_a_quoted_path_back() {
         let path = "/home/ann's $files/a b";
-        assert_eq!(crate::command::run("sh", &["-c", &format!("printf %s {}", quote(path))]).unwrap(), path);
+        assert_eq!(crate::command::run("sh", &["-c", &command!("printf %s {}", path)]).unwrap(), path);
     }
 }

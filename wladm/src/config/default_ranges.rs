@@ -83,7 +83,7 @@ impl ClusterConfig {
         }
     }
 
-    /// As [`Self::load`], but a file without ranges gets those of `base`, if they are defaults.
+    /// Reads and validates a file. One without ranges gets those of `base`, if they are defaults.
     pub fn load_beside(path: &Path, base: &Self) -> Result<Self> {
         ConfigFile::load(path)?.beside(base)
     }

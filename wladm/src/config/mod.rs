@@ -172,13 +172,6 @@ pub enum BuiltIn {
 }
 
 impl ClusterConfig {
-    /// Reads and validates a file. A relative `caFile` or `schedulerConfigFile` is relative to its directory.
-    ///
-    /// Warns on standard error of extra flags that weaken the hardened profile.
-    pub fn load(path: &Path) -> Result<Self> {
-        Ok(default_ranges::ConfigFile::load(path)?.config)
-    }
-
     fn parse(text: &str, directory: &Path) -> Result<Self> {
         document::decode(text)?.resolve(directory)
     }
@@ -212,7 +205,7 @@ impl ClusterConfig {
         Ok(config)
     }
 
-    /// Serializes the configuration as YAML that [`ClusterConfig::load`] reads.
+    /// Serializes the configuration as YAML that [`Self::load_beside`] reads.
     pub fn to_yaml(&self) -> Result<String> {
         Ok(serde_yaml::to_string(self)?)
     }

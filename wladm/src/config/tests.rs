@@ -164,7 +164,7 @@ fn a_file_is_read_as_a_manifest_would_be() {
     let directory = tempfile::tempdir().unwrap();
     let load = |bytes: &[u8]| {
         files::write_public(&directory.path().join("c.yaml"), bytes).unwrap();
-        ClusterConfig::load(&directory.path().join("c.yaml"))
+        super::default_ranges::ConfigFile::load(&directory.path().join("c.yaml")).map(|file| file.config)
     };
     let text = "apiVersion: wladm/v1\nkind: ClusterConfig\ntaintControlPlanes: true\n";
     for bytes in [
