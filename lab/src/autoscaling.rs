@@ -1,7 +1,7 @@
 //! The node autoscaler's settings in a lab, and the component flags that follow from them.
 
-use deploy::config::{ClusterConfig, Component};
 use serde::{Deserialize, Serialize};
+use wladm_host::config::{ClusterConfig, Component};
 
 /// Where a control plane has the provider's address and its own client certificate.
 pub(crate) const ON_NODE: &str = "/var/lib/windlass/lab-provider";

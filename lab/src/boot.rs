@@ -6,11 +6,11 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use deploy::command::run_line;
-use deploy::machine::Machine;
-use deploy::node::supervisor::lab::{LOGS, REPORT};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::sethostname;
+use wladm_host::command::run_line;
+use wladm_host::machine::Machine;
+use wladm_host::node::supervisor::lab::{LOGS, REPORT};
 
 use super::cgroups::Cgroup;
 use super::init::InitConfig;

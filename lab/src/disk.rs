@@ -4,14 +4,15 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use deploy::cluster::record::ClusterRecord;
-use deploy::config::{BuiltIn, ClusterConfig};
-use deploy::files;
-use deploy::machine::{Machine, PKI};
-use deploy::node::supervisor::Supervisor;
-use deploy::node::supervisor::lab::SERVICES;
-use deploy::node::{Host, StoreStart, leaves, services};
-use deploy::pki::keys::Keys;
+use wladm_host::cluster::record::ClusterRecord;
+use wladm_host::config::{BuiltIn, ClusterConfig};
+use wladm_host::files;
+use wladm_host::machine::{Machine, PKI};
+use wladm_host::node::host::Host;
+use wladm_host::node::supervisor::Supervisor;
+use wladm_host::node::supervisor::lab::SERVICES;
+use wladm_host::node::{StoreStart, leaves, services};
+use wladm_host::pki::keys::Keys;
 
 use super::autoscaling::ON_NODE;
 use super::identity;
@@ -105,7 +106,7 @@ pub(crate) fn write_client_files(lab: &Lab, machine: &Machine) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use deploy::cluster::generations::CURRENT_DEFAULTS;
+    use wladm_host::cluster::generations::CURRENT_DEFAULTS;
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use deploy::config::ClusterConfig;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use wladm_host::config::ClusterConfig;
 
 use crate::subnet;
 

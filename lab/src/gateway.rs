@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
 use anyhow::{Context, Result, bail};
-use deploy::machine::{API_PORT, Machine};
-use deploy::node::Service;
+use wladm_host::machine::{API_PORT, Machine};
+use wladm_host::node::Service;
 
 use crate::machine::{self, GATEWAY};
 use crate::port::Protocol;

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
-use deploy::files::write_public;
-use deploy::machine::Machine;
-use deploy::node::runtime::cni;
 use nix::sys::stat::{Mode, SFlag, mknod};
+use wladm_host::files::write_public;
+use wladm_host::machine::Machine;
+use wladm_host::node::runtime::cni;
 
 use super::family::{Family, IpFamilies};
 use super::state::Lab;

@@ -9,12 +9,6 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use deploy::command::spawn_error;
-use deploy::config::{Component, HttpProxy};
-use deploy::files::write_json;
-use deploy::node::supervisor::SERVICE_PATH;
-use deploy::node::supervisor::lab::{self, ServiceReport, State};
-use deploy::node::{Condition, Service, http_proxy};
 use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -23,6 +17,12 @@ use nix::unistd::{Pid, setsid};
 use process::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
+use wladm_host::command::spawn_error;
+use wladm_host::config::{Component, HttpProxy};
+use wladm_host::files::write_json;
+use wladm_host::node::supervisor::SERVICE_PATH;
+use wladm_host::node::supervisor::lab::{self, ServiceReport, State};
+use wladm_host::node::{Condition, Service, http_proxy};
 
 use super::mounts;
 

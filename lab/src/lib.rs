@@ -50,12 +50,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use deploy::block_on;
-use deploy::command::spawn_error;
-use deploy::node::runtime::Containerd;
-use deploy::node::{Host, release};
-use deploy::progress::Timeout;
 use nix::sys::stat::{Mode, umask};
+use wladm_host::block_on;
+use wladm_host::command::spawn_error;
+use wladm_host::node::host::Host;
+use wladm_host::node::release;
+use wladm_host::node::runtime::Containerd;
+use wladm_host::progress::Timeout;
 
 use self::state::Lab;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use deploy::text::comma_separated;
+use wladm_host::text::comma_separated;
 
 use crate::machine;
 use crate::state::Lab;

@@ -10,12 +10,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::files::write_json;
-use deploy::node::supervisor::lab::{REPORT, ServiceReport};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+use wladm_host::files::write_json;
+use wladm_host::node::supervisor::lab::{REPORT, ServiceReport};
 
 use super::cgroups::Cgroup;
 use super::state::Lab;
@@ -95,7 +95,7 @@ pub(crate) fn start(lab: &Lab, name: &str) -> Result<()> {
     if let Ok(machine) = lab.machine(name) {
         disk::prepare_disk(lab, machine)?;
     } else {
-        deploy::files::remove(&lab.machine_directory(name).join("report.json"))?;
+        wladm_host::files::remove(&lab.machine_directory(name).join("report.json"))?;
     }
     // A process of its own, because changing namespaces cannot be undone.
     let output = lab_command(lab)?.args(["boot", name]).stdin(Stdio::null()).output()?;

@@ -6,9 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use deploy::machine::ETC;
-use deploy::node::runtime::cni::LAB_OVERLAY_WORK;
 use nix::mount::{MsFlags, mount};
+use wladm_host::machine::ETC;
+use wladm_host::node::runtime::cni::LAB_OVERLAY_WORK;
 
 use super::cgroups::{self, Cgroup};
 use super::volume::Volume;

@@ -4,10 +4,10 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
-use deploy::command::{run, run_line};
-use deploy::machine::Machine;
-use deploy::network::routes;
 use ipnet::IpNet;
+use wladm_host::command::{run, run_line};
+use wladm_host::machine::Machine;
+use wladm_host::network::routes;
 
 use super::family::Family;
 use super::state::Lab;
@@ -103,7 +103,7 @@ fn rules(lab: &Lab, family: Family) -> String {
              iifname \"{bridge}\" oifname != \"{bridge}\" {nor_peered} reject with {error}; }}"
         )
     } else {
-        let subnets = deploy::text::comma_separated(lab.subnets().map(|subnet| family.subnet(subnet)));
+        let subnets = wladm_host::text::comma_separated(lab.subnets().map(|subnet| family.subnet(subnet)));
         format!(
             "chain postrouting {{ type nat hook postrouting priority srcnat; \
              {ip} saddr {{ {subnets} }} oifname != \"{bridge}\" masquerade; }}"

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use deploy::files;
-use deploy::format::Format;
-use deploy::machine::Machine;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use wladm_host::files;
+use wladm_host::format::Format;
+use wladm_host::machine::Machine;
 
 use super::family::Family;
 use super::subnet::host;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 use cloud::routes::Route;
-use deploy::command::run_line;
 use serde_json::Value;
+use wladm_host::command::run_line;
 
 use crate::family::Family;
 use crate::state::Lab;

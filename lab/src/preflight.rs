@@ -5,16 +5,15 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use deploy::command::{install_command, is_in_path};
-use deploy::config::Component;
-use deploy::node::preflight::has_overlay;
-use deploy::node::release;
+use wladm_host::command::{install_command, is_in_path};
+use wladm_host::config::Component;
+use wladm_host::node::preflight::has_overlay;
+use wladm_host::node::release;
 
 use super::family::Family;
-use super::forwarding;
 use super::mounts::PRIVATE_DIRECTORIES;
-use super::registry;
 use super::state::Lab;
+use super::{forwarding, registry};
 
 /// Binaries that the lab and its nodes call.
 const REQUIRED_TOOLS: [&str; 5] = ["ip", "nft", "runc", "containerd", "ctr"];

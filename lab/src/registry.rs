@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
 use anyhow::{Context, Result};
-use deploy::node::Service;
 use serde_json::json;
+use wladm_host::node::Service;
 
 use crate::state::Lab;
 use crate::sudo;

@@ -3,10 +3,10 @@
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use deploy::config::HttpProxy;
-use deploy::files;
-use deploy::machine::Machine;
-use deploy::progress::Progress;
+use wladm_host::config::HttpProxy;
+use wladm_host::files;
+use wladm_host::machine::Machine;
+use wladm_host::progress::Progress;
 
 use super::disk::DONE;
 use super::machine;
@@ -59,7 +59,7 @@ pub(crate) fn create_nodes(lab: &Lab, progress: &mut Progress, timeout: u64) -> 
         for batch in new.chunks(if control_plane { 1 } else { 8 }) {
             progress.show(&format!(
                 "Joining {}",
-                deploy::text::comma_separated(batch.iter().map(|one| &one.name))
+                wladm_host::text::comma_separated(batch.iter().map(|one| &one.name))
             ));
             let children = batch.iter().copied().map(join).collect::<Result<Vec<_>>>()?;
             let results: Vec<_> = batch.iter().zip(children).map(|(one, child)| finish(one, child)).collect();

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
-use deploy::node::{Host, release};
-use deploy::releases::skew::{self, Skew};
-use deploy::releases::{self, version_of};
+use wladm_host::node::host::Host;
+use wladm_host::node::release;
+use wladm_host::releases::skew::{self, Skew};
+use wladm_host::releases::{self, version_of};
 
 use super::state::{Lab, Setup};
 use super::{machine, preflight};
@@ -103,7 +104,7 @@ mod tests {
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
 
         // A child that another test forks would keep a file busy that this process has written.
-        deploy::command::run("cp", &[&script, &binaries.join("wladm")]).unwrap();
+        wladm_host::command::run("cp", &[&script, &binaries.join("wladm")]).unwrap();
         binaries
     }
 

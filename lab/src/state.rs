@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use base16ct::HexDisplay;
-use deploy::cluster::generations::CURRENT_DEFAULTS;
-use deploy::config::{ClusterConfig, Component, Registry};
-use deploy::files;
-use deploy::format::Format;
-use deploy::machine::{API_PORT, Machine};
-use deploy::node::Binaries;
-use deploy::text::{Text, comma_separated};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use wladm_host::cluster::generations::CURRENT_DEFAULTS;
+use wladm_host::config::{ClusterConfig, Component, Registry};
+use wladm_host::files;
+use wladm_host::format::Format;
+use wladm_host::machine::{API_PORT, Machine};
+use wladm_host::node::Binaries;
+use wladm_host::text::{Text, comma_separated};
 
 use super::autoscaling::Autoscaling;
 use super::family::IpFamilies;
@@ -48,7 +48,7 @@ pub(crate) struct Lab {
     /// Distinguishes the labs on one machine.
     pub name: String,
     /// Addresses of the machines; this machine has the first. IPv6 addresses are derived from these.
-    #[serde(with = "deploy::text")]
+    #[serde(with = "wladm_host::text")]
     pub subnet: Ipv4Net,
     /// The families in which the machines have addresses. `machines` has those of the primary one.
     #[serde(default, skip_serializing_if = "IpFamilies::is_default")]
@@ -120,10 +120,10 @@ pub(crate) struct Cluster {
     /// The control planes.
     pub members: Vec<Machine>,
     /// The primary pod CIDR.
-    #[serde(with = "deploy::text")]
+    #[serde(with = "wladm_host::text")]
     pub pod_range: IpNet,
     /// The primary Service CIDR.
-    #[serde(with = "deploy::text")]
+    #[serde(with = "wladm_host::text")]
     pub service_range: IpNet,
     /// Addresses for services of type LoadBalancer, as `first-last` for each IP family.
     pub load_balancer_range: String,

@@ -4,10 +4,10 @@ use std::fs;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use deploy::node::supervisor::lab::{ServiceReport, State};
 use jiff::Timestamp;
 use process::terminal::escape_json;
 use serde::Serialize;
+use wladm_host::node::supervisor::lab::{ServiceReport, State};
 
 use super::node_group::{self, Stage};
 use super::state::Lab;

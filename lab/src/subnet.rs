@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, bail};
-use deploy::network::overlap;
 use ipnet::{IpNet, Ipv4Net};
+use wladm_host::network::overlap;
 
 /// The first group of every lab's unique local addresses.
 const IPV6_PREFIX: u16 = 0xfd77;

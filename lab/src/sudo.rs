@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-pub(crate) use deploy::sudo::user;
 use nix::unistd::{Uid, User};
 use process::AtomicFile;
+pub(crate) use wladm_host::sudo::user;
 
 /// The owner of a file or, for a new one, the user who ran sudo.
 pub(crate) fn owner(path: &Path) -> Option<u32> {

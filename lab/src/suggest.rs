@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use deploy::command::is_in_path;
 use nix::unistd::Uid;
 use process::terminal::{Argument, built};
+use wladm_host::command::is_in_path;
 
 use crate::sudo;
 

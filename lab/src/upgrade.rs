@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use deploy::commands::upgrade::Options;
-use deploy::machine::Machine;
-use deploy::node::{Binaries, release};
+use wladm_fleet::upgrade::Options;
+use wladm_host::machine::Machine;
+use wladm_host::node::{Binaries, release};
 
 use super::state::{Lab, Setup};
 use super::{machine, preflight, skew, status};

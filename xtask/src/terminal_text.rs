@@ -2,7 +2,7 @@
 //! built, and output that bypasses the print macros of `process::terminal`.
 
 /// The directories whose output is escaped. wlctl's standard output is mostly for programs.
-const ESCAPING: [&str; 3] = ["wladm/src/", "wladm/bin/src/", "lab/src/"];
+const ESCAPING: [&str; 2] = ["wladm/", "lab/src/"];
 const WLCTL: &str = "cli/src/";
 /// What precedes a command that has no backticks.
 const LEADS: [&str; 7] = [": ", "  ", "\\n", "| ", "&& ", "sudo ", "-- "];
@@ -155,7 +155,7 @@ mod tests {
             (r#"// format!("wlctl get {name}")"#, false),
             ("#[cfg(test)]\nmod tests {\n    format!(\"wlctl get {name}\")\n}", false),
         ] {
-            for path in ["wladm/src/a.rs", "lab/src/a.rs", "cli/src/a.rs"] {
+            for path in ["wladm/host/src/a.rs", "lab/src/a.rs", "cli/src/a.rs"] {
                 assert_eq!(violations(path, source).len(), usize::from(is_violation), "{source}");
             }
         }

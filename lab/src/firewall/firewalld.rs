@@ -3,7 +3,7 @@
 //! With its iptables backend, firewalld is a filter table like any other.
 
 use anyhow::{Context, Result};
-use deploy::command::run_line;
+use wladm_host::command::run_line;
 
 const ZONE: &str = "trusted";
 

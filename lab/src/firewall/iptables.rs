@@ -4,8 +4,8 @@
 //! Where the kernel shows bridged frames to iptables, such a policy even drops traffic between nodes.
 
 use anyhow::Result;
-use deploy::command::{is_in_path, run, run_line};
-use deploy::network::firewall::drops_by_default;
+use wladm_host::command::{is_in_path, run, run_line};
+use wladm_host::network::firewall::drops_by_default;
 
 use crate::family::Family;
 use crate::state::Lab;

@@ -10,10 +10,10 @@ mod tests;
 use std::time::Duration;
 
 use anyhow::Result;
-use deploy::command::{is_in_path, run_line};
-use deploy::network::firewall::custom_chains;
 use process::terminal::words;
 use tracing::warn;
+use wladm_host::command::{is_in_path, run_line};
+use wladm_host::network::firewall::custom_chains;
 
 use crate::state::Lab;
 use crate::suggest;

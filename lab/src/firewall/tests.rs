@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use deploy::command::run;
+use wladm_host::command::run;
 
 use super::*;
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use deploy::command::run;
-use deploy::image::archive::{self, Layer};
+use wladm_host::command::run;
+use wladm_host::image::archive::{self, Layer};
 
 use super::{busybox, dockerfile};
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use deploy::command::{install_command, run};
-use deploy::node::release;
+use wladm_host::command::{install_command, run};
+use wladm_host::node::release;
 
 /// Returns a busybox from PATH or beside wladm: the first static one, or else the first.
 pub(super) fn find() -> Result<PathBuf> {

@@ -1,7 +1,7 @@
 //! The part of the Dockerfile format that needs no container to build: everything but RUN.
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::image::archive::ImageConfig;
+use wladm_host::image::archive::ImageConfig;
 
 /// Linux's PATH_MAX. Each relative WORKDIR copies the path so far, which is quadratic without a bound.
 const MAX_PATH_BYTES: usize = 4096;

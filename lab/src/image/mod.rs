@@ -8,9 +8,9 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Subcommand;
-use deploy::image::pause;
-use deploy::node::Host;
-use deploy::node::runtime::{self, images};
+use wladm_host::image::pause;
+use wladm_host::node::host::Host;
+use wladm_host::node::runtime::{self, images};
 
 use self::build::{BuildArgs, build};
 
@@ -53,8 +53,8 @@ pub fn run(command: ImageCommand) -> Result<()> {
     match command {
         ImageCommand::Build(args) => build(&args),
         ImageCommand::Load { file } => images::load(&Host::open()?, &file),
-        ImageCommand::List => deploy::block_on(images::list(&Host::open()?)),
-        ImageCommand::Remove { images } => deploy::block_on(images::remove(&Host::open()?, &images)),
+        ImageCommand::List => wladm_host::block_on(images::list(&Host::open()?)),
+        ImageCommand::Remove { images } => wladm_host::block_on(images::remove(&Host::open()?, &images)),
         ImageCommand::Pause { output } => pause::write(&output, runtime::PAUSE_IMAGE),
     }
 }

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use deploy::command::spawn_error;
 use serde::de::DeserializeOwned;
+use wladm_host::command::spawn_error;
 
 /// Images may be too large for a /tmp in memory.
 pub(super) const SCRATCH: &str = "/var/tmp";

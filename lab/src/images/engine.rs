@@ -6,10 +6,10 @@ use std::io::empty;
 use std::os::unix::fs::{PermissionsExt, chown};
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::command::is_in_path;
-use deploy::node::runtime::images::qualified;
 use nix::unistd::User;
 use serde_json::Value;
+use wladm_host::command::is_in_path;
+use wladm_host::node::runtime::images::qualified;
 
 use super::blob::{Blob, SCRATCH};
 use super::layout::{Image, Layout, blob_path};

@@ -7,10 +7,10 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base16ct::HexDisplay;
-use deploy::node::runtime::images::qualified;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use wladm_host::node::runtime::images::qualified;
 
 use super::blob::Blob;
 

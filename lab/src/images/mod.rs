@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
-use deploy::progress::{Progress, Timeout};
 use process::terminal::built;
+use wladm_host::progress::{Progress, Timeout};
 
 use self::blob::Blob;
 use self::engine::Engine;
@@ -38,13 +38,13 @@ pub(crate) fn run(lab: &Lab, source: &Path, names: &[String]) -> Result<()> {
     let loaded = open_nodes(&lab, &[]).and_then(|nodes| copy(&layout, source, &nodes));
     if loaded.is_err() {
         // A damaged image would fail every new node.
-        deploy::files::remove(&archive)?;
+        wladm_host::files::remove(&archive)?;
     } else if let Some(images) = layout.names() {
         let names_in = |path: &Path| Layout::read(&Blob::open(path).ok()?).ok()?.names();
         for replaced in
             cached(&lab).iter().filter(|path| **path != archive && names_in(path).as_ref() == Some(&images))
         {
-            deploy::files::remove(replaced)?;
+            wladm_host::files::remove(replaced)?;
         }
     }
     loaded

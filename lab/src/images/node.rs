@@ -7,9 +7,9 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
-use deploy::node::Host;
-use deploy::node::runtime::Containerd;
-use deploy::node::runtime::images::with_platform_fallback;
+use wladm_host::node::host::Host;
+use wladm_host::node::runtime::Containerd;
+use wladm_host::node::runtime::images::with_platform_fallback;
 
 use super::layout::{Layout, blob_path};
 use crate::machine;

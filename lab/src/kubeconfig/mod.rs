@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use deploy::machine::ETC;
-use deploy::node::Host;
-use deploy::pki::Subject;
-use deploy::{commands, files};
 use process::terminal::built;
 use serde_json::Value;
+use wladm_host::files;
+use wladm_host::machine::ETC;
+use wladm_host::node::host::Host;
+use wladm_host::pki::Subject;
+use wladm_host::setup::admin_kubeconfig;
 
 use crate::state::Lab;
 use crate::{sudo, suggest};
@@ -70,7 +71,7 @@ pub(crate) fn write(lab: &mut Lab, wanted: Option<&Path>) -> Result<String> {
     // A node of the first release has no host state until it reboots.
     if let Some(host) = Host::find(&lab.root(&lab.cluster.members[0].name))? {
         let admin = Subject::user("admin", Some(host.cluster.config.admin_group()));
-        let text = commands::kubeconfig::generate(&host, &admin, &lab.server(), ADMIN_LIFETIME)?;
+        let text = admin_kubeconfig::generate(&host, &admin, &lab.server(), ADMIN_LIFETIME)?;
         sudo::write_secret(&own, &text, lab.owner())?;
     }
     let usual = usual_path();

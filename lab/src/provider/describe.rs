@@ -4,8 +4,8 @@ use anyhow::{Context, Result, bail};
 use client::kubeconfig::Kubeconfig;
 use client::{Client, Key};
 use cloud::instances::{Instance, Lookup};
-use deploy::config::Component;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeStatus};
+use wladm_host::config::Component;
 
 use crate::machine;
 use crate::node_group::{NAME, Stage};

@@ -6,10 +6,10 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Result, ensure};
-use deploy::node::Host;
-use deploy::node::runtime::Containerd;
-use deploy::progress::{Progress, Timeout};
 use tracing::{info, warn};
+use wladm_host::node::host::Host;
+use wladm_host::node::runtime::Containerd;
+use wladm_host::progress::{Progress, Timeout};
 
 use crate::node_group::{NodeGroup, Stage};
 use crate::state::Lab;
@@ -134,7 +134,7 @@ fn boot_and_join(mut lab: Lab, name: &str) -> Result<()> {
         Ok(())
     };
     if !images::cached(&lab).is_empty() {
-        deploy::block_on(progress.until("Waiting for containerd", responds))?;
+        wladm_host::block_on(progress.until("Waiting for containerd", responds))?;
     }
     let mut loaded = BTreeSet::new();
     while let Some(archive) = images::cached(&lab).into_iter().find(|archive| !loaded.contains(archive)) {

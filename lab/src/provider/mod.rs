@@ -9,8 +9,8 @@ pub(super) mod setup;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use deploy::node::Service;
 use tokio::net::TcpListener;
+use wladm_host::node::Service;
 
 use self::machines::Machines;
 use self::service::LabProvider;

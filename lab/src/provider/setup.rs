@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use deploy::config::Component;
-use deploy::files;
-
-use deploy::node::Host;
-use deploy::node::supervisor::lab::SERVICES;
-use deploy::pki::{Ca, Subject};
-use deploy::progress::Progress;
+use wladm_host::config::Component;
+use wladm_host::files;
+use wladm_host::node::host::Host;
+use wladm_host::node::supervisor::lab::SERVICES;
+use wladm_host::pki::{Ca, Subject};
+use wladm_host::progress::Progress;
 
 use crate::disk::write_client_files;
 use crate::setup::{CONFIG, output, spawn};

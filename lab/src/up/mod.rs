@@ -12,16 +12,16 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, ensure};
 use client::kubeconfig::Kubeconfig;
 use client::{Client, Key};
-use deploy::cluster;
-use deploy::config::ClusterConfig;
-use deploy::node::Host;
-use deploy::progress::{Progress, Timeout};
-use deploy::text::comma_separated;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpStream;
+use wladm_host::cluster;
+use wladm_host::config::ClusterConfig;
+use wladm_host::node::host::Host;
+use wladm_host::progress::{Progress, Timeout};
+use wladm_host::text::comma_separated;
 
 pub(crate) use self::args::UpArgs;
 use crate::port::Protocol;
@@ -57,7 +57,7 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
         let mut kubectl = kubeconfig::write(&mut lab, args.kubeconfig.as_deref())?;
         if !lab.partial {
             provider::setup::apply(&lab, &mut progress)?;
-            deploy::block_on(until_ready(&lab, &boots, &mut progress))?;
+            wladm_host::block_on(until_ready(&lab, &boots, &mut progress))?;
         }
         if !lab.partial && !is_new {
             let group = lab.cluster_config().admin_group();

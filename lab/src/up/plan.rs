@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use deploy::config::{ClusterConfig, Component};
-use deploy::node::{Binaries, release};
 use ipnet::Ipv4Net;
+use wladm_host::config::{ClusterConfig, Component};
+use wladm_host::node::{Binaries, release};
 
 use super::args::UpArgs;
 use super::reconfigure::sets_grace_period;

@@ -1,10 +1,10 @@
 //! Applies what `lab up` changes in the configuration of a running cluster.
 
 use anyhow::{Context, Result};
-use deploy::config::{BuiltIn, ClusterConfig, Component};
-use deploy::files;
-use deploy::node::Host;
-use deploy::progress::Progress;
+use wladm_host::config::{BuiltIn, ClusterConfig, Component};
+use wladm_host::files;
+use wladm_host::node::host::Host;
+use wladm_host::progress::Progress;
 
 use super::args::UpArgs;
 use crate::setup::{output, spawn};
@@ -86,8 +86,7 @@ mod tests {
         let mut lab = Lab::example();
         let running = lab.cluster_config();
         for (node_load_balancer, has_range) in [(None, true), (Some(true), false), (Some(false), false)] {
-            let mut file = ClusterConfig::default();
-            file.node_load_balancer = node_load_balancer;
+            let file = ClusterConfig { node_load_balancer, ..ClusterConfig::default() };
             assert_eq!(change(&mut lab, &running, Some(file), None).load_balancer_range.is_some(), has_range);
         }
     }

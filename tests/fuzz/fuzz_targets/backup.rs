@@ -1,7 +1,7 @@
 //! Backup archives: any bytes as a file, and as the content of a well-formed archive.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-#[path = "../../../wladm/src/backups/framing.rs"]
+#[path = "../../../wladm/data/src/backups/framing.rs"]
 mod framing;
 
 use std::io::{Cursor, Read};

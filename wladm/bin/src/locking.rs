@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use clap::ArgMatches;
-use deploy::commands::locking::Locking;
-use deploy::operation::{self, Lock, Scope};
-use deploy::progress::Timeout;
+use wladm_cli::locking::Locking;
+use wladm_host::operation::{self, Lock, Scope};
+use wladm_host::progress::Timeout;
 
 use crate::Command;
 
@@ -19,7 +19,7 @@ pub(crate) fn lock(command: &Command, mut matches: &ArgMatches) -> Result<Option
         matches = inner;
     }
     let timeout = matches.try_get_one("timeout").ok().flatten().copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS);
-    deploy::block_on(operation::lock(scope, Timeout { timeout })).map(Some)
+    wladm_host::block_on(operation::lock(scope, Timeout { timeout })).map(Some)
 }
 
 fn scope(command: &Command) -> Option<Scope> {

@@ -11,9 +11,11 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use deploy::commands::{self, addons, address, apply, backup, certs, federation, fleet, support, upgrade};
-use deploy::{agent, block_on, suggestion};
 use process::logging::{self, LogArgs};
+use wladm_cli::{addons, address, config, example, federation, kubeconfig, status, store, support, volume};
+use wladm_data::backups;
+use wladm_fleet::{all_hosts, apply, certs, init, join, node, preflight, reset, token, upgrade};
+use wladm_host::{block_on, suggestion};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
 #[derive(Debug, Parser)]
@@ -28,48 +30,48 @@ enum Command {
     /// Install, configure and upgrade the hosts of a cluster file, over SSH.
     Apply(apply::ApplyArgs),
     /// Check that this host can become a node, and change nothing.
-    Preflight(commands::preflight::PreflightArgs),
+    Preflight(preflight::PreflightArgs),
     /// Create a cluster with this host as its first control plane.
-    Init(commands::init::InitArgs),
+    Init(init::InitArgs),
     /// Add this host to a cluster.
-    Join(commands::join::JoinArgs),
+    Join(join::JoinArgs),
     /// Test this host's services, the control planes, the nodes and the network. Fails with causes and remedies.
-    Status(commands::status::StatusArgs),
+    Status(status::StatusArgs),
     /// Collect this host's logs, status and configuration in one archive, without secrets.
     SupportBundle(support::SupportBundleArgs),
     /// Create, list and revoke join tokens.
     #[command(subcommand)]
-    Token(commands::token::TokenCommand),
+    Token(token::TokenCommand),
     /// Print a kubeconfig for a named user.
-    Kubeconfig(commands::kubeconfig::KubeconfigArgs),
+    Kubeconfig(kubeconfig::KubeconfigArgs),
     /// Show or change the cluster's configuration.
     #[command(subcommand)]
-    Config(commands::config::ConfigCommand),
+    Config(config::ConfigCommand),
     /// Check, renew, rotate and revoke certificates and keys.
     #[command(subcommand)]
     Certs(certs::Command),
     /// Save the cluster's state and keys in one archive.
-    Backup(backup::BackupArgs),
+    Backup(backups::commands::BackupArgs),
     /// Bring a cluster back from a backup, or after it has lost its quorum.
-    Restore(backup::RestoreArgs),
+    Restore(backups::commands::RestoreArgs),
     /// Show and fence the store's members, and recover from an exceeded quota or a damaged member.
     #[command(subcommand)]
-    Store(commands::store::Command),
+    Store(store::Command),
     /// Recover after a host's IP address has changed.
     #[command(subcommand)]
     Address(address::AddressCommand),
     /// Move this host, or all, to new binaries, and back if they fail.
     Upgrade(upgrade::UpgradeArgs),
     /// Drain a host, or remove it from the cluster.
-    Node(commands::node::NodeArgs),
+    Node(node::NodeArgs),
     /// List, move, recover and import the built-in volumes.
     #[command(subcommand)]
-    Volume(commands::volume::Command),
+    Volume(volume::Command),
     /// Plan the move from a cluster of k3s or kubeadm.
     #[command(subcommand)]
-    Migrate(commands::migrate::Command),
+    Migrate(wladm_migrate::Command),
     /// Remove pods, services, keys and state from this host.
-    Reset(commands::reset::ResetArgs),
+    Reset(reset::ResetArgs),
     /// Manage a federation, in which one cluster, the hub, places workloads in others.
     Federation(federation::FederationArgs),
     /// Run a cluster of several nodes on this machine, for trying and testing.
@@ -140,30 +142,30 @@ fn run(command: Command) -> Result<()> {
     match command {
         Command::Apply(args) => block_on(apply::run(args)),
         Command::ApplyStep => block_on(apply::remote::run()),
-        Command::ExecuteOrder { id } => block_on(fleet::executor::run(&id)),
-        Command::Preflight(args) => block_on(commands::preflight::run(args)),
-        Command::Init(args) => block_on(commands::init::run(args)),
-        Command::Join(args) => block_on(commands::join::run(args)),
+        Command::ExecuteOrder { id } => block_on(all_hosts::executor::run(&id)),
+        Command::Preflight(args) => block_on(preflight::run(args)),
+        Command::Init(args) => block_on(init::run(args)),
+        Command::Join(args) => block_on(join::run(args)),
         Command::Status(args) => block_on(args.run()),
         Command::SupportBundle(args) => block_on(support::run(args)),
-        Command::Token(command) => block_on(commands::token::run(command)),
-        Command::Kubeconfig(args) => commands::kubeconfig::run(&args),
-        Command::Config(command) => block_on(commands::config::run(command)),
+        Command::Token(command) => block_on(token::run(command)),
+        Command::Kubeconfig(args) => kubeconfig::run(&args),
+        Command::Config(command) => block_on(config::run(command)),
         Command::Certs(command) => block_on(command.run()),
-        Command::Backup(args) => block_on(backup::run(args)),
-        Command::Restore(args) => block_on(backup::restore(args)),
-        Command::Store(command) => block_on(commands::store::run(command)),
+        Command::Backup(args) => block_on(backups::commands::run(args)),
+        Command::Restore(args) => block_on(backups::commands::restore(args)),
+        Command::Store(command) => block_on(store::run(command)),
         Command::Address(command) => block_on(address::run(command)),
         Command::Upgrade(args) => block_on(upgrade::run(args)),
         Command::Node(args) => block_on(args.run()),
-        Command::Volume(command) => block_on(commands::volume::run(command)),
-        Command::Migrate(command) => block_on(commands::migrate::run(command)),
-        Command::Reset(args) => block_on(commands::reset::run(&args)),
+        Command::Volume(command) => block_on(volume::run(command)),
+        Command::Migrate(command) => block_on(wladm_migrate::run(command)),
+        Command::Reset(args) => block_on(reset::run(&args)),
         Command::Federation(args) => block_on(federation::run(args)),
         Command::Lab(args) => lab::run(args),
         Command::Image(command) => lab::image::run(command),
         Command::Addons(command) => block_on(addons::run(command)),
-        Command::Example { directory } => commands::example::run(&directory),
+        Command::Example { directory } => example::run(&directory),
         Command::Completion { shell } => {
             // Unescaped: a shell reads this script.
             clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());
@@ -171,7 +173,7 @@ fn run(command: Command) -> Result<()> {
         }
         Command::Agent(log) => {
             logging::init(&log);
-            block_on(agent::run())
+            block_on(wladm_agent::run())
         }
     }
 }

@@ -12,7 +12,7 @@ mod configuration;
 mod credentials;
 mod stand_ins;
 
-#[path = "../../../../wladm/src/config/containerd/schema.rs"]
+#[path = "../../../../wladm/host/src/config/containerd/schema.rs"]
 mod containerd;
 #[path = "../../../../lab/src/image/dockerfile.rs"]
 mod dockerfile;
@@ -34,7 +34,7 @@ mod resolv_conf;
 mod template;
 #[path = "../../../../apiserver/src/auth/token_file.rs"]
 mod token_file;
-#[path = "../../../../wladm/src/toml.rs"]
+#[path = "../../../../wladm/host/src/toml.rs"]
 mod toml;
 #[path = "../../../../ingress/src/table/template.rs"]
 mod variables;

@@ -6,10 +6,11 @@
 // The included modules name this crate.
 extern crate self as process;
 
-mod backups;
 mod node;
 #[path = "../../../../lib/process/src/remove.rs"]
 mod remove;
+#[path = "../../../../wladm/data/src/space.rs"]
+mod space;
 mod transfer;
 
 use remove::remove_tree;

@@ -1,8 +1,8 @@
 //! What must hold for any input.
 
-#[path = "../../../../wladm/src/volumes/transfer/tree/mod.rs"]
+#[path = "../../../../wladm/data/src/volumes/transfer/tree/mod.rs"]
 mod tree;
-#[path = "../../../../wladm/src/volumes/transfer/wire.rs"]
+#[path = "../../../../wladm/data/src/volumes/transfer/wire.rs"]
 mod wire;
 
 use std::fs;
