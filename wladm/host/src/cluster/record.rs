@@ -21,7 +21,7 @@ use crate::machine::{API_PORT, Machine};
 pub const NAME: &str = "windlass-cluster";
 /// The Secret with the part of the record that a join token may read.
 const FOR_TOKENS: &str = "windlass-join";
-/// The format in the Secret and in each host's copy. Version 2 only added fields, so version 1 is read as it is.
+/// The format in the Secret and in each host's copy. Version 2 only marked the use of new fields.
 pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 2 };
 const ENTRY: &str = "cluster.json";
 
@@ -84,8 +84,10 @@ impl ClusterRecord {
         copy
     }
 
+    /// Writes version 1, which reads the same. The workers of a restored archive may be of a release that rejects 2, and
+    /// must still find the control planes.
     pub(crate) fn encode(&self) -> Result<String> {
-        FORMAT.encode(self)
+        Format { version: 1, ..FORMAT }.encode(self)
     }
 
     /// Decodes and validates the record in a Secret's entries.
@@ -203,14 +205,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_of_version_1_opens_whole() {
-        let stored = include_str!("../../../testdata/cluster-record-v1.json");
-        let record =
-            ClusterRecord::from_data(&[(ENTRY.to_owned(), ByteString(stored.into()))].into()).unwrap();
+    fn a_record_of_either_version_opens_whole_and_is_written_as_version_1() {
+        let stored: serde_json::Value =
+            include_str!("../../../testdata/cluster-record-v1.json").parse().unwrap();
 
-        let mut expected: serde_json::Value = stored.parse().unwrap();
-        expected["version"] = 2.into();
-        assert_eq!(record.encode().unwrap().parse::<serde_json::Value>().unwrap(), expected);
+        for version in [1, 2] {
+            let mut json = stored.clone();
+            json["version"] = version.into();
+            let data = Data::from([(ENTRY.to_owned(), ByteString(json.to_string().into()))]);
+
+            let written = ClusterRecord::from_data(&data).unwrap().encode().unwrap();
+            assert_eq!(written.parse::<serde_json::Value>().unwrap(), stored, "{version}");
+        }
     }
 
     #[test]
