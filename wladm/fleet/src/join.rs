@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Client, Key};
 use http_body_util::BodyExt;
@@ -16,7 +16,7 @@ use wladm_host::cluster::{claims, reserved, shared_keys};
 use wladm_host::config::Component;
 use wladm_host::health::host_report::HostReport;
 use wladm_host::health::verify::VerifyArgs;
-use wladm_host::machine::PKI;
+use wladm_host::machine::{Machine, PKI};
 use wladm_host::node::host::Host;
 use wladm_host::node::leaves::{self, KUBELET_CLIENT};
 use wladm_host::node::members::Store;
@@ -60,25 +60,6 @@ pub(crate) struct JoinGrant {
     keys: Option<Keys>,
 }
 
-impl JoinGrant {
-    /// Fails if a control plane runs a release that this one does not work beside. Workers do not count: one that is
-    /// older or gone must not keep its replacement out.
-    async fn ensure_supported(&self) -> Result<()> {
-        let client = &self.contact.client;
-        let mut versions = Vec::new();
-        for machine in &self.cluster.control_planes {
-            let node = client.api::<Node>().get(&Key::new("", &machine.name)).await?;
-            let report = node.as_ref().and_then(HostReport::read);
-            versions.extend(report.map(|report| (machine.name.as_str(), release::version(&report.release))));
-        }
-        // The agents of the oldest releases report nothing.
-        versions.push(("the API server", api_server_version(client).await?));
-
-        let supported = versions.iter().try_for_each(|(name, version)| skew::ensure_supported(name, version));
-        supported.context("nothing was changed")
-    }
-}
-
 /// Joins, or completes what an earlier run began.
 pub async fn run(mut args: JoinArgs) -> Result<()> {
     args.host.settings.witness = args.witness;
@@ -97,7 +78,7 @@ pub async fn run(mut args: JoinArgs) -> Result<()> {
                 .context("nothing was changed; after `wladm reset`, a host of any release can join")?;
             let grant = progress.step("Contacting the cluster", readmit(&host, &args, &token)).await?;
             if let Some(grant) = &grant {
-                grant.ensure_supported().await?;
+                ensure_supported(&grant.contact.client, &grant.cluster.control_planes).await?;
                 let registries = std::mem::take(&mut host.cluster.config.registries);
                 host.cluster = grant.cluster.clone();
                 host.cluster.config.registries = registries;
@@ -146,7 +127,7 @@ pub(crate) async fn plan(
     progress: &mut Progress,
 ) -> Result<(Host, JoinGrant)> {
     let grant = progress.step("Contacting the cluster", admit(server, token, control_plane)).await?;
-    grant.ensure_supported().await?;
+    ensure_supported(&grant.contact.client, &grant.cluster.control_planes).await?;
     progress.show("Checking this host");
     let host = args.describe(grant.cluster.clone(), control_plane, Some(grant.contact.peer))?;
     // A worker that came through a public address is outside the control planes' network.
@@ -199,17 +180,42 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<J
 
 async fn admit(server: &str, token: &Token, control_plane: bool) -> Result<JoinGrant> {
     let contact = discovery::contact(server, token).await?;
-    let cluster = ClusterRecord::fetch_with_token(&contact.client).await.map_err(|error| {
-        match error.downcast_ref().and_then(client::Error::code) {
-            Some(401) => {
-                anyhow!("the token is wrong, expired or deleted: run `wladm token create` on a control plane")
-            }
-            _ => error,
-        }
-    })?;
+    let cluster = read_record(&contact.client).await?;
     let keys =
         if control_plane { Some(shared_keys::fetch_with(&contact.client, token).await?) } else { None };
     Ok(JoinGrant { cluster, contact, keys })
+}
+
+/// Reads the record with the token of `client`.
+async fn read_record(client: &Client) -> Result<ClusterRecord> {
+    let error = match ClusterRecord::fetch_with_token(client).await {
+        Ok(cluster) => return Ok(cluster),
+        Err(error) => error,
+    };
+    ensure!(
+        error.downcast_ref().and_then(client::Error::code) != Some(401),
+        "the token is wrong, expired or deleted: run `wladm token create` on a control plane"
+    );
+
+    // A cluster that is too old or too new may keep its record elsewhere, or in another form.
+    ensure_supported(client, &[]).await?;
+    Err(error)
+}
+
+/// Fails if a control plane runs a release that this one does not work beside. Workers do not count: one that is older
+/// or gone must not keep its replacement out.
+async fn ensure_supported(client: &Client, control_planes: &[Machine]) -> Result<()> {
+    let mut versions = Vec::new();
+    for machine in control_planes {
+        let node = client.api::<Node>().get(&Key::new("", &machine.name)).await?;
+        let report = node.as_ref().and_then(HostReport::read);
+        versions.extend(report.map(|report| (machine.name.as_str(), release::version(&report.release))));
+    }
+    // The agents of the oldest releases report nothing.
+    versions.push(("the API server", api_server_version(client).await?));
+
+    let supported = versions.iter().try_for_each(|(name, version)| skew::ensure_supported(name, version));
+    supported.context("nothing was changed")
 }
 
 /// The Windlass version of the API server; empty for upstream's.
@@ -366,4 +372,91 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
     // A promoted worker's agent has yet to start in its new role, together with the scheduler.
     let has_scheduler = host.supervisor.observe()?.iter().any(|one| one.name == Component::Scheduler.name());
     host.supervisor.retain(|name| has_scheduler || name != services::AGENT)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// The release that is `offset` minor releases from this one.
+    fn version(offset: i64) -> String {
+        skew::dotted(&skew::minor_release(offset))
+    }
+
+    /// A client of an API server of the release `server`, on which cp1 reports the release `reported`. Every other request
+    /// fails with the code `rejection`.
+    async fn connect(server: i64, reported: Option<i64>, rejection: u16) -> Client {
+        let mut node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "cp1"}});
+        if let Some(offset) = reported {
+            let report = json!({"release": version(offset), "configured": true}).to_string();
+            node["metadata"]["annotations"] = json!({"windlass.dev/host": report});
+        }
+        let respond = move |request: &str| match request.split([' ', '?']).nth(1) {
+            Some("/version") => (200, json!({"goVersion": format!("windlass-{}", version(server))})),
+            Some("/api/v1/nodes/cp1") => (200, node.clone()),
+            _ => (
+                rejection,
+                json!({"apiVersion": "v1", "kind": "Status", "code": rejection, "message": "no access"}),
+            ),
+        };
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = client::Config {
+            server: format!("http://{}", listener.local_addr().unwrap()),
+            protocol: client::Protocol::Rest,
+            user_agent: "test".to_owned(),
+            ..client::Config::default()
+        };
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let mut socket = BufReader::new(socket);
+                let mut request = String::new();
+                while socket.read_line(&mut request).await.unwrap() > "\r\n".len() {}
+
+                let (code, body) = respond(&request);
+                let body = body.to_string();
+                let response = format!(
+                    "HTTP/1.1 {code} \r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+                    body.len()
+                );
+                socket.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        Client::new(&config).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_control_plane_of_an_unsupported_release_stops_a_join() {
+        let planes =
+            [Machine { name: "cp1".to_owned(), address: [192, 0, 2, 1].into(), control_plane: true }];
+
+        for (server, reported, expected) in [
+            (0, Some(0), "accepted"),
+            (0, Some(-1), "accepted"),
+            (-1, None, "accepted"),
+            (0, Some(-2), "nothing was changed: cp1 runs release"),
+            (-2, None, "nothing was changed: the API server runs release"),
+            (2, Some(2), "too new"),
+        ] {
+            let result = ensure_supported(&connect(server, reported, 403).await, &planes).await;
+
+            let found = result.map_or_else(|error| format!("{error:#}"), |()| "accepted".to_owned());
+            assert!(found.contains(expected), "{server} {reported:?}: {found}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_old_cluster_without_a_record_for_tokens_names_the_release_to_go_through() {
+        for (server, rejection, expected) in
+            [(-2, 403, "go through"), (0, 403, "no access"), (0, 401, "the token is wrong")]
+        {
+            let error = read_record(&connect(server, None, rejection).await).await.unwrap_err();
+
+            assert!(format!("{error:#}").contains(expected), "{server} {rejection}: {error:#}");
+        }
+    }
 }
