@@ -36,7 +36,7 @@ impl<'a> Plan<'a> {
         let mut has_api = observed.cluster.as_ref().is_some_and(|view| view.error.is_none());
         let mut successor = None;
         let mut steps = ordered(file, observed, differences);
-        plan.held = UnsupportedHosts::of(observed).hold_back(&mut steps, observed);
+        plan.held = UnsupportedHosts::of(observed, force).hold_back(&mut steps, observed);
         for mut step in steps {
             has_api |= step.change == Change::Init;
             let resumes_storage = step.change == Change::MoveData

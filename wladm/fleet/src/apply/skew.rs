@@ -13,16 +13,30 @@ use crate::model::{Change, bullets, spec};
 pub(super) struct UnsupportedHosts(BTreeMap<String, String>);
 
 impl UnsupportedHosts {
-    /// A Node's report covers the hosts that were not inspected, and is what each control plane's upgrade checks.
-    pub(super) fn of(observed: &Observed) -> Self {
+    /// Includes the nodes at which a control plane's upgrade would stop, since removals follow that step. Only those
+    /// that report no release yield to `force`.
+    pub(super) fn of(observed: &Observed, force: bool) -> Self {
+        let reported = Vec::from_iter(observed.cluster.iter().flat_map(|view| view.releases()));
+        let is_new_minor = reported
+            .iter()
+            .any(|(name, version)| observed.has_store(name) && Skew::of(version) == Skew::Adjacent);
+
         let mut hosts = BTreeMap::new();
-        for (name, version) in observed.cluster.iter().flat_map(|view| view.releases()) {
-            if Skew::of(&version).is_too_old()
-                && observed.member(name).is_none()
-                && let Err(error) = skew::ensure_supported(name, &version)
-            {
-                hosts.insert(name.to_owned(), error.to_string());
+        for (name, version) in &reported {
+            // A store member speaks for itself, and a host whose join is resumed has yet to report.
+            if observed.member(name).is_some_and(|member| observed.has_store(name) || member.is_unfinished) {
+                continue;
             }
+            let result = match Skew::of(version) {
+                Skew::TooOld { .. } => {
+                    skew::ensure_supported(name, version).map_err(|error| error.to_string())
+                }
+                Skew::Unknown if is_new_minor && !force => {
+                    Err(format!("{name} reports no release. If wladm did not install it, use --force"))
+                }
+                _ => Ok(()),
+            };
+            hosts.extend(result.err().map(|cause| ((*name).to_owned(), cause)));
         }
 
         for (name, state) in &observed.hosts {

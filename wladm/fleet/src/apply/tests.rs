@@ -5,6 +5,7 @@ use std::path::Path;
 use wladm_host::config::ClusterConfig;
 use wladm_host::health::host_report::HostReport;
 use wladm_host::machine::Machine;
+use wladm_host::releases::skew::{dotted, minor_release};
 
 use super::plan::Plan;
 use super::*;
@@ -186,6 +187,29 @@ fn a_host_that_is_too_old_stops_an_upgrade_and_no_removal() {
         let found = describe_plan(&file, &observed);
         let is_rejected = found.starts_with("the file cannot be applied") && found.contains("c1 is too old");
         assert_eq!(if is_rejected { "c1 is too old" } else { &found }, expected, "{others} on {running}");
+    }
+}
+
+#[test]
+fn a_worker_whose_report_would_stop_an_upgrade_is_removed_first() {
+    let report = |offset| HostReport { release: dotted(&minor_release(offset)), configured: true };
+
+    // Releases count from this one. The host of w1 itself runs one that is supported.
+    for (state, plane, worker, expected) in [
+        ("absent", -1, Some(-2), "Remove w1, Reset w1, held"),
+        ("absent", -1, None, "Remove w1, Reset w1, held"),
+        ("present", -1, Some(-2), "held"),
+        ("present", -1, None, "held"),
+        ("present", -1, Some(-1), "Upgrade c1, Upgrade w1"),
+        ("present", 0, None, "Upgrade c1, Upgrade w1"),
+    ] {
+        let file = parse(&format!("{C1}, {{name: w1, state: {state}}}"), "").unwrap();
+        let mut observed = observe("c1:old w1:old");
+        let nodes = &mut observed.cluster.as_mut().unwrap().nodes;
+        nodes.get_mut("c1").unwrap().report = Some(report(plane));
+        nodes.get_mut("w1").unwrap().report = worker.map(report);
+
+        assert_eq!(describe_plan(&file, &observed), expected, "{state} {plane} {worker:?}");
     }
 }
 
