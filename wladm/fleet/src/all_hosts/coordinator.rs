@@ -38,8 +38,6 @@ pub(super) struct Coordinator {
     pub current: Vec<Target>,
     /// A store member that runs a later release than this wladm.
     pub later: Option<String>,
-    /// The other hosts, with the versions that they report.
-    pub releases: Vec<(String, Vec<u64>)>,
     /// Counts the binaries that hosts fetch, which extends the wait for such an order.
     pub meter: Meter,
     timeout: Timeout,
@@ -52,8 +50,6 @@ impl Coordinator {
         let view = observe::cluster(&host).await;
         ensure!(view.error.is_none(), "unhealthy:{}", bullets(differences(view)));
         let own = host.machine.name.clone();
-        let others = view.releases().filter(|(name, _)| *name != own);
-        let releases = Vec::from_iter(others.map(|(name, version)| (name.to_owned(), version)));
         host.cluster = view.record;
         // Roles come from the record: a worker can label its own Node.
         let mut control_planes = Vec::from_iter(host.cluster.store_members().map(|one| one.name.as_str()));
@@ -92,7 +88,6 @@ impl Coordinator {
             targets,
             current,
             later,
-            releases,
             meter: Meter::default(),
             timeout,
             progress: Progress::new(timeout),

@@ -26,7 +26,6 @@ use wladm_host::orders::action::{Action, Running};
 use wladm_host::orders::staging::Source;
 use wladm_host::orders::transfer;
 use wladm_host::progress::Timeout;
-use wladm_host::releases::skew;
 
 use self::coordinator::Coordinator;
 use crate::model::{observe, quorum};
@@ -74,9 +73,6 @@ pub(crate) async fn upgrade(
     timeout: Timeout,
 ) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
-    // Also the workers of --skip, which would stay behind.
-    skew::ensure_none_too_old(coordinator.releases.iter().map(|(name, version)| (&**name, version.clone())))
-        .context("no host was changed")?;
     if let Some(name) = coordinator.later.as_ref().filter(|_| directories.is_empty()) {
         bail!(
             "{name} runs a later release than this wladm: run `wladm upgrade --all` of that release on {name}"

@@ -24,6 +24,7 @@ use wladm_host::suggestion::suggest;
 
 use self::host::Upgrade;
 use crate::all_hosts::{self, FleetArgs};
+use crate::model::observe;
 
 const PACKAGED_WLADM: &str = "/usr/bin/wladm";
 
@@ -95,6 +96,12 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     if args.fleet.all {
         let _operation = operation::lock(Scope::Cluster, timeout).await?;
         ensure_no_implicit_downgrade(&args)?;
+
+        // Before any host is sent binaries. The workers of --skip count too, since they would stay behind.
+        let host = Host::open_control_plane()?;
+        let view = observe::cluster(&host).await;
+        checks::other_hosts(&view, &releases::version_of(&host.wladm), args.options.force)
+            .context("no host was changed")?;
         return all_hosts::upgrade(&args.fleet, &args.from, args.options.flags(), timeout).await;
     }
     ensure!(args.from.len() <= 1, "--from can be repeated only with --all");
