@@ -260,6 +260,7 @@ mod tests {
             ("a: 1\n---\nb: 1\n\tc: 2\n", "line 4: found a tab character that violates indentation"),
             ("a:\n\tb: 1\n", "(YAML is indented with spaces, not tabs)"),
             ("```yaml\na: 1\n```\n", "(remove the Markdown fence)"),
+            ("a\0:\0 \0b\0\n\0", "(if the file is in UTF-16 or UTF-32, save it as UTF-8)"),
             ("a: b: c\n", "line 1: mapping values are not allowed in this context"),
             ("a: 1\n---\nb: 1\nc: *x\nd: 1\n", "line 4: unknown anchor 'x' referenced"),
             ("{\"a\": 1}\n{\"a\":\n 1 \"b\": 2}", "json: line 3: expected `,` or `}`"),

@@ -36,7 +36,9 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
 pub fn yaml_hint(part: &str, message: &str) -> &'static str {
     let starts = |prefix: &str| part.lines().any(|line| line.trim_start_matches(' ').starts_with(prefix));
     let is_bad_character = message.contains("cannot start any token");
-    if is_bad_character && part.trim_start().starts_with("```") {
+    if message.contains("control characters") && part.contains('\0') {
+        " (if the file is in UTF-16 or UTF-32, save it as UTF-8)"
+    } else if is_bad_character && part.trim_start().starts_with("```") {
         " (remove the Markdown fence)"
     } else if is_bad_character && starts("\t") {
         " (YAML is indented with spaces, not tabs)"

@@ -5,12 +5,13 @@ use serde_json::Value;
 
 use super::YamlError;
 
-/// How the syntax errors that quote their input begin, and what is said instead.
-const QUOTING: [(&str, &str); 4] = [
+/// How the syntax errors that quote their input or name no line begin, and what is said instead.
+const QUOTING: [(&str, &str); 5] = [
     ("unknown anchor", "unknown anchor; quote a value that starts with *"),
     ("anchor '", "an anchor contains itself"),
     ("cannot decode", "the value does not have the type of its tag"),
     ("invalid map key", "invalid map key; quote a value that starts with { or ["),
+    ("control characters", "a control character; if the file is in UTF-16 or UTF-32, save it as UTF-8"),
 ];
 
 /// Parses a stream like [`super::documents`].

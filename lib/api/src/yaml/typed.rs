@@ -397,6 +397,8 @@ mod tests {
             ("name: a\nport: 1\n- b\n", "yaml: line 3: did not find expected key", "from line 1"),
             ("port: 1\nname: {{ a }}\npeers: []\n", "yaml: line 2: invalid map key", "["),
             ("port: 1\npeers: &a [*a]\n", "yaml: line 2: an anchor contains itself", ""),
+            ("port: 1\nname: a\x1b\npeers: []\n", "yaml: line 2: a control character", ""),
+            ("p\0o\0r\0t\0:\0 \x001\0\n\0", "yaml: line 1: a control character", "save it as UTF-8"),
         ] {
             let error = decode(text).unwrap_err().to_string();
             assert!(error.starts_with(start) && error.ends_with(end), "{text}: {error}");
