@@ -11,6 +11,10 @@ pub(crate) fn parse(text: &str, source: &str) -> Result<Vec<(String, Option<Stri
             !line.contains('\r'),
             "error parsing {source}: line {number}: lines end in CR alone; save it with LF or CRLF"
         );
+        ensure!(
+            !line.contains('\0'),
+            "error parsing {source}: line {number}: a NUL byte; if the file is in UTF-16 or UTF-32, save it as UTF-8"
+        );
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -34,7 +38,7 @@ mod tests {
         let parsed = parse("# note\r\n\r\n  A=\"b\" # c=d \r\nEMPTY=\nINHERITED", "f").unwrap();
         let parsed: Vec<_> = parsed.iter().map(|(key, value)| (key.as_str(), value.as_deref())).collect();
         assert_eq!(parsed, [("A", Some("\"b\" # c=d ")), ("EMPTY", Some("")), ("INHERITED", None)]);
-        for text in ["A=1\nexport B=2", "A=1\nB = 2", "A=1\nB=2\rC=3"] {
+        for text in ["A=1\nexport B=2", "A=1\nB = 2", "A=1\nB=2\rC=3", "A=1\nB=2\0\0"] {
             assert!(
                 parse(text, "f").unwrap_err().to_string().starts_with("error parsing f: line 2: "),
                 "{text}"
