@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
+use percent_encoding::{percent_decode, percent_encode_byte};
 
 use super::super::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use super::{decimal, quoted};
@@ -127,7 +128,7 @@ pub(super) fn xattr_key(name: &[u8]) -> Vec<u8> {
     let mut key = b"SCHILY.xattr.".to_vec();
     for byte in name {
         match byte {
-            b'%' | b'=' => key.extend(format!("%{byte:02X}").bytes()),
+            b'%' | b'=' => key.extend(percent_encode_byte(*byte).bytes()),
             _ => key.push(*byte),
         }
     }
@@ -168,20 +169,17 @@ fn split_once(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
 }
 
 /// Decodes `%XX`. GNU tar writes `%` and `=` so, and bsdtar also spaces and all that is not ASCII.
-fn unescape(mut name: &[u8]) -> Vec<u8> {
-    let hex = |digit: &u8| char::from(*digit).to_digit(16);
+fn unescape(name: &[u8]) -> Vec<u8> {
+    percent_decode(name).collect()
+}
 
-    let mut plain = Vec::new();
-    while let [first, rest @ ..] = name {
-        name = rest;
-        if let (b'%', [high, low, after @ ..]) = (first, rest)
-            && let Some((high, low)) = hex(high).zip(hex(low))
-        {
-            plain.push((high << 4 | low) as u8);
-            name = after;
-        } else {
-            plain.push(*first);
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attributes_name_is_escaped_as_in_gnu_tar() {
+        assert_eq!(xattr_key(b"user.a=b %25\xff"), b"SCHILY.xattr.user.a%3Db %2525\xff");
+        assert_eq!(unescape(b"user.a%3Db%20%2525%ff+%+1%"), b"user.a=b %25\xff+%+1%");
     }
-    plain
 }
