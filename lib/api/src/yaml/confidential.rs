@@ -37,7 +37,7 @@ pub fn from_value<T: DeserializeOwned>(document: &Value) -> Result<T, serde_json
 /// Hides the unknown fields that have no value in `document`: in `{password: ab,cd}`, `cd` is such a key.
 pub fn without_bare_keys(message: String, document: &Value) -> String {
     const PLACES: [(&str, &str); 6] = [
-        ("field `", "`"),
+        ("unknown field `", "`"),
         ("field \"", "\""),
         (".", "\""),
         ("", ": unknown field"),

@@ -197,6 +197,12 @@ fn days_are_stored_as_hours() {
 }
 
 #[test]
+fn a_required_field_without_a_value_is_named() {
+    let error = parse("backup:\n  s3: {url: s3://b/p, endpoint: }").unwrap_err().to_string();
+    assert_eq!(error, "backup.s3: missing field `endpoint` at line 4");
+}
+
+#[test]
 fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
     let valid =
         "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
