@@ -233,6 +233,7 @@ impl<'de> Deserializer<'de> for &Node {
     ) -> Result<V::Value, Error> {
         match &self.shape {
             Shape::Map(entries) => visitor.visit_map(Entries { rest: entries, fields }),
+            Shape::List(items) if items.is_empty() => visitor.visit_map(Entries { rest: &[], fields }),
             // A derived visitor would take the items for the fields in their order.
             Shape::List(_) => Err(Error::invalid_type(Unexpected::Seq, &visitor)),
             Shape::Scalar(_) if self.is_null() => visitor.visit_map(Entries { rest: &[], fields }),

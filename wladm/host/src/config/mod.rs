@@ -23,7 +23,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ipnet::{IpAdd, IpNet};
 use jiff::SignedDuration;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub(crate) use self::acme::Acme;
 pub use self::backup::{BackupConfig, S3Config, S3Url};
@@ -88,7 +88,7 @@ pub struct ClusterConfig {
     pub extra_sans: Vec<String>,
     /// The addresses that a provider maps to control planes, by node name. Not serialized when empty, as an earlier
     /// wladm rejects the field.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "without_nulls")]
     pub public_addresses: BTreeMap<String, IpAddr>,
     /// Whether control planes register with a NoSchedule taint.
     pub taint_control_planes: bool,
@@ -345,6 +345,12 @@ fn without_userinfo(text: &str) -> String {
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// A null stands for an absent address, as it does in a host's `publicAddress`.
+fn without_nulls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, IpAddr>, D::Error> {
+    let addresses = BTreeMap::<String, Option<IpAddr>>::deserialize(deserializer)?;
+    Ok(addresses.into_iter().filter_map(|(name, address)| Some((name, address?))).collect())
 }
 
 /// Parses a file of one YAML document as the scheduler does.

@@ -203,6 +203,14 @@ fn a_required_field_without_a_value_is_named() {
 }
 
 #[test]
+fn what_a_template_leaves_empty_is_absent() {
+    assert_eq!(
+        parse("backup: []\npublicAddresses:\n  cp1:\n  cp2: 192.0.2.1").unwrap(),
+        parse("publicAddresses: {cp2: 192.0.2.1}").unwrap()
+    );
+}
+
+#[test]
 fn an_error_has_the_line_of_the_mistake_whatever_else_the_file_has() {
     let valid =
         "taintControlPlanes: yes\ningress: {networkPolicyAliases: [{namespace: no, labels: {rack: 1}}]}\n";
