@@ -7,6 +7,7 @@ mod existing_lab;
 mod guards;
 mod ha;
 mod node_autoscaling;
+mod retired_bindings;
 mod site;
 mod tenants;
 mod upgrading;

@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 
+use crate::retired_bindings;
+
 const COMPONENTS: [&str; 6] = ["store", "apiserver", "scheduler", "controller-manager", "kubelet", "proxy"];
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/example");
 
@@ -86,18 +88,6 @@ fn create_old_node(lab: &Lab) -> Result<()> {
     lab.kubectl(&format!("create -f {}", file.path().display())).map(drop)
 }
 
-/// Creates the bindings that a cluster of 0.2.0 has.
-fn create_retired_bindings(lab: &Lab) -> Result<()> {
-    for binding in [
-        "clusterrolebinding windlass:proxy-pods",
-        "clusterrolebinding windlass:previous-join",
-        "rolebinding windlass:previous-join -n kube-system",
-    ] {
-        lab.kubectl(&format!("create {binding} --clusterrole=view --user=nobody"))?;
-    }
-    Ok(())
-}
-
 fn failure(result: Result<String>) -> String {
     result.expect_err("the command fails").to_string()
 }
@@ -130,10 +120,9 @@ mod disruptive {
         assert!(error.contains("kubelet keeps exiting") && error.contains("Rolled back: cp1"), "{error}");
         assert_eq!(commands(lab)?, first_commands);
 
-        create_retired_bindings(lab)?;
+        retired_bindings::create(lab)?;
         upgrade(&good)?;
-        let bindings = lab.kubectl("get clusterrolebindings,rolebindings --all-namespaces -o name")?;
-        assert!(!bindings.contains("proxy-pods") && !bindings.contains("previous-join"), "{bindings}");
+        retired_bindings::ensure_deleted(lab)?;
         for node in ["cp1", "worker1"] {
             assert_eq!(directories(lab, node)?, [good.path().canonicalize()?]);
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::{config, join_command, rejected, renumber};
+use crate::{config, join_command, rejected, renumber, retired_bindings};
 
 const NETWORK: &str = "10.240.0";
 
@@ -103,9 +103,11 @@ fn an_exceeded_quota_is_cleared_or_raised(lab: &Lab, directory: &Path) -> Result
 /// Such is any archive from before the host joined.
 fn an_archive_without_the_hosts_node_is_restored(lab: &Lab) -> Result<()> {
     lab.kubectl("delete node cp1")?;
+    retired_bindings::create(lab)?;
     lab.wladm_on("cp1", "backup --output /run/archive")?;
 
     lab.wladm_on("cp1", "restore /run/archive --yes")?;
+    retired_bindings::ensure_deleted(lab)?;
     reach_kubelet(lab, "cp1")
 }
 
