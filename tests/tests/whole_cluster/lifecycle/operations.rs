@@ -1,6 +1,6 @@
 //! What each operation consists of, except the restores, the recoveries and the full node.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rand::RngExt;
 use serde_json::{Value, json};
 use windlass_tests::lifecycle::sequence::{Operation, Step};
@@ -77,7 +77,6 @@ impl Admin<'_> {
             Operation::Outage => self.cut_power(),
             Operation::RebuildFromBucket => self.rebuild_from_bucket(),
             Operation::FillNode => self.fill_node(),
-            other => bail!("the driver lacks {other:?}"),
         }?;
         self.settle()?;
         Ok(outcome)

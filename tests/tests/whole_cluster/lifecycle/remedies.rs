@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use windlass_tests::lifecycle::remedy::{self, Action, Place, first_host};
 
 use super::admin::Admin;
@@ -166,7 +166,6 @@ impl Admin<'_> {
                 self.hosts.run(&Invocation { host: None, line })
             }
             Action::Run(command, _) => self.run_printed(host, command),
-            other => bail!("the driver lacks {other:?}"),
         }
     }
 
