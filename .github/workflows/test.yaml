@@ -30,7 +30,7 @@ jobs:
           node-version: 26
       - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD"
-      - run: ./deploy/test
+      - run: ./deploy/test --all
       - if: failure()
         uses: actions/upload-artifact@v7
         with:
