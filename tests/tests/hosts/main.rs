@@ -1,4 +1,5 @@
-//! Hosts and whole clusters. Every test that creates a lab belongs here, where nextest runs one of them at a time.
+//! Hosts and whole clusters. Every test that creates a lab belongs here, where nextest limits how many run at
+//! once. Each lab needs a subnet of its own.
 
 mod addons;
 mod certificates;
