@@ -4,9 +4,8 @@
 
 // The included modules name these crates; `stand_ins` has what they use of them.
 extern crate self as annotations;
-
-extern crate self as deploy;
 extern crate self as process;
+extern crate self as wladm_host;
 
 mod configuration;
 mod credentials;

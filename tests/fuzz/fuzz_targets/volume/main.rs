@@ -3,8 +3,9 @@
 #![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code, unused_imports)]
 
-// The included modules name this crate.
+// The included modules name these crates.
 extern crate self as process;
+extern crate self as wladm_host;
 
 mod node;
 #[path = "../../../../lib/process/src/remove.rs"]
