@@ -83,7 +83,10 @@ impl Kubeconfig {
                 return Err(Error::Config(format!("{one}: use the impersonated user's own credentials")));
             }
             if needs_credentials && AUTHENTICATION.contains(&one.field.as_str()) {
-                return Err(Error::Config(format!("{one}: use a token or a client certificate")));
+                return Err(Error::Config(format!(
+                    "{one}: use a token or a client certificate. To put a short-lived token into a copy of the file, \
+                     run `wlctl --kubeconfig COPY config set-credentials USER --token TOKEN`"
+                )));
             }
         }
         Ok(())
@@ -120,6 +123,7 @@ mod tests {
         ] {
             let error = read("", user).config(None).unwrap_err().to_string();
             assert!(error.contains(field), "{error}");
+            assert_eq!(error.contains("set-credentials"), !user.starts_with("token"), "{error}");
         }
     }
 

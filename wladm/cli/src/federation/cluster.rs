@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use client::kubeconfig::Kubeconfig;
 use client::{Client, Config, DeleteRequest, ListOptions, PatchKind, Target, WriteOptions};
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
@@ -31,13 +31,7 @@ pub(super) struct Cluster {
 /// The client configuration of a context. Warns of the fields that are ignored.
 pub(super) fn read_kubeconfig(path: &Path, context: Option<&str>) -> Result<Config> {
     let kubeconfig = Kubeconfig::read(path)?;
-    let config = kubeconfig.config(context).map_err(|error| match error.to_string() {
-        text if text.contains("`exec`") => anyhow!(
-            "{text}. wladm runs no credential plugins. Put a short-lived token of an administrator into a \
-             copy of the file: `wlctl --kubeconfig COPY config set-credentials USER --token TOKEN`"
-        ),
-        _ => error.into(),
-    })?;
+    let config = kubeconfig.config(context)?;
     kubeconfig.warnings(context).iter().for_each(|warning| eprintln!("wladm: warning: {warning}"));
     Ok(Config { user_agent: format!("wladm/{}", env!("CARGO_PKG_VERSION")), ..config })
 }
